@@ -1,4 +1,5 @@
-# Three members that find each other by the name of their headless service. README.md describes the secret and the image.
+# Three members that find each other by the name of their headless service. README.md describes the
+# secret and the image.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +26,8 @@ spec:
   serviceName: memberlist
   replicas: 3
   podManagementPolicy: Parallel
-  # Name servers cache addresses for 30 s. After a faster rollout, the last pod would get only those of deleted pods.
+  # Name servers cache addresses for 30 s. After a faster rollout, the last pod would get only those
+  # of deleted pods.
   minReadySeconds: 30
   selector:
     matchLabels:
@@ -59,7 +61,8 @@ spec:
             # The secret only admits pods. They receive the current traffic key from the members.
             - --join-key-file=/etc/memberlist/keyring.json
             - --rotate-every=30d
-            # All addresses of IPv4 and IPv6: probes dial the pod's address, and `kubectl port-forward` dials localhost.
+            # All addresses of IPv4 and IPv6: probes dial the pod's address, and
+            # `kubectl port-forward` dials localhost.
             - --http=[::]:8080
             - --socket=/run/memberlist/agent.sock
           env:
@@ -73,8 +76,8 @@ spec:
             - {name: packets, containerPort: 7946, protocol: UDP}
             - {name: streams, containerPort: 7946, protocol: TCP}
             - {name: http, containerPort: 8080, protocol: TCP}
-          # Without requests, a busy host starves or evicts this pod first. Raise them for a large cluster.
-          # There is no CPU limit, because throttling delays the answers to pings.
+          # Without requests, a busy host starves or evicts this pod first. Raise them for a large
+          # cluster. There is no CPU limit, because throttling delays the answers to pings.
           resources:
             requests: {cpu: 100m, memory: 64Mi}
           livenessProbe:

@@ -1,7 +1,8 @@
 //! A `tower` balancer over the members that are ready.
 //!
-//! `member_changes` reports which members have the key `ready`, and the balancer keeps one client for each of them. A
-//! restart is a removal and an insert, so no client outlives the process for which it was made.
+//! `member_changes` reports which members have the key `ready`, and the balancer keeps one client
+//! for each of them. A restart is a removal and an insert, so no client outlives the process for
+//! which it was made.
 //!
 //! ```text
 //! cargo run --release --example balancer
@@ -27,7 +28,8 @@ const BOUND: Duration = Duration::from_secs(60);
 /// A client returns the record for which it was made, and the answer.
 type Client = BoxService<Bytes, (Member, Bytes), RequestError>;
 
-/// Returns the client for one member. A gRPC channel or a pool of HTTP connections would fit here too.
+/// Returns the client for one member. A gRPC channel or a pool of HTTP connections would fit here
+/// too.
 fn client(node: Memberlist, member: Member) -> Client {
     BoxService::new(service_fn(move |payload: Bytes| {
         let node = node.clone();

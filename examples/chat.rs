@@ -1,8 +1,8 @@
-//! A chat. `broadcast` sends a line to all members, `send_reliable` sends one to a single member, and events show who
-//! joins and leaves.
+//! A chat. `broadcast` sends a line to all members, `send_reliable` sends one to a single member,
+//! and events show who joins and leaves.
 //!
-//! Without arguments, the program runs three nodes, "ada", "bob" and "eve", and checks which lines each of them
-//! receives. With a name, it is a chat for people:
+//! Without arguments, the program runs three nodes, "ada", "bob" and "eve", and checks which lines
+//! each of them receives. With a name, it is a chat for people:
 //!
 //! ```text
 //! cargo run --release --example chat
@@ -119,7 +119,8 @@ async fn chat(name: &str, bind: SocketAddr, seed: Option<String>) -> Result<(), 
         match person.execute(&line).await {
             Ok(true) => {}
             Ok(false) => return Ok(()),
-            // The chat continues after errors, for example an unknown name or a line that does not fit a packet.
+            // The chat continues after errors, for example an unknown name or a line that does not
+            // fit a packet.
             Err(error) => println!("! {error}"),
         }
     }
@@ -136,13 +137,14 @@ impl Person {
 
     /// Executes a line of input. Returns false after `/quit`.
     async fn execute(&self, line: &str) -> Result<bool, Failure> {
-        // The text contains the name of the sender, for the receivers. This proves nothing: any member could write
-        // another name.
+        // The text contains the name of the sender, for the receivers. This proves nothing: any
+        // member could write another name.
         let own_name = self.node.name();
         match line.split_once(' ').unwrap_or((line, "")) {
             ("", _) => {}
             ("/quit", _) => {
-                // Without the leave message, the other nodes would suspect a failure for some seconds.
+                // Without the leave message, the other nodes would suspect a failure for some
+                // seconds.
                 let left = self.node.leave(Duration::from_secs(5)).await;
                 self.node.shutdown().await;
                 if let Err(error) = left {
@@ -219,7 +221,8 @@ fn spoken(message: &UserMessage) -> String {
     String::from_utf8_lossy(&message.payload).replace(char::is_control, "?")
 }
 
-/// Reads standard input on a separate thread. The read cannot be cancelled, and must not delay the exit of the process.
+/// Reads standard input on a separate thread. The read cannot be cancelled, and must not delay the
+/// exit of the process.
 fn typed_lines() -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {

@@ -1,11 +1,11 @@
 //! A custom transport over Unix domain sockets in one directory.
 //!
-//! Members have an IP address and a port. So a transport over anything else must map these to its own addresses. Here
-//! the node `10.0.0.1:7946` has two sockets in the directory, whose names contain this address: a datagram socket for
-//! packets, and a listening socket for streams.
+//! Members have an IP address and a port. So a transport over anything else must map these to its
+//! own addresses. Here the node `10.0.0.1:7946` has two sockets in the directory, whose names
+//! contain this address: a datagram socket for packets, and a listening socket for streams.
 //!
-//! Comments explain the less obvious requirements of `Transport`. The program checks the transport with the library's
-//! conformance suite. Then two nodes use it.
+//! Comments explain the less obvious requirements of `Transport`. The program checks the transport
+//! with the library's conformance suite. Then two nodes use it.
 //!
 //! ```text
 //! cargo run --release --example custom_transport
@@ -30,7 +30,8 @@ mod unix {
     /// The largest packet. Datagrams between processes of one machine could be larger.
     const MAX_PACKET_BYTES: usize = 8192;
 
-    /// The errors for a full queue, a closed socket and a missing one. In these cases, other networks lose the packet.
+    /// The errors for a full queue, a closed socket and a missing one. In these cases, other
+    /// networks lose the packet.
     const LOST: [ErrorKind; 3] =
         [ErrorKind::WouldBlock, ErrorKind::ConnectionRefused, ErrorKind::NotFound];
 
@@ -94,8 +95,8 @@ mod unix {
             if len > limit {
                 return Err(SendError::TooLarge { to, len, limit });
             }
-            // tokio's `send_to` would wait while the queue of the receiver is full. A transport must drop the packet
-            // then.
+            // tokio's `send_to` would wait while the queue of the receiver is full. A transport
+            // must drop the packet then.
             match self.sender.send_to(packet, socket(&self.dir, to, "packets")) {
                 Ok(_) => Ok(()),
                 Err(error) if LOST.contains(&error.kind()) => Ok(()),
@@ -108,19 +109,21 @@ mod unix {
             cx: &mut Context<'_>,
             buf: &mut [u8],
         ) -> Poll<Result<(usize, Source), RecvError>> {
-            // Register before the check of `closed`. Otherwise a close between the two would be missed.
+            // Register before the check of `closed`. Otherwise a close between the two would be
+            // missed.
             self.receiver.register(cx.waker());
             let mut received = [0; MAX_PACKET_BYTES + 1];
             loop {
                 if *self.closed.borrow() {
                     return Poll::Ready(Err(RecvError::Closed));
                 }
-                // The system truncates packets that do not fit the buffer. A transport must never deliver a part of
-                // a packet, so this uses a buffer with one more byte.
+                // The system truncates packets that do not fit the buffer. A transport must never
+                // deliver a part of a packet, so this uses a buffer with one more byte.
                 let mut packet = ReadBuf::new(&mut received);
                 let from = ready!(self.packets.poll_recv_from(cx, &mut packet))?;
                 let (packet, source) = (packet.filled(), from.as_pathname().and_then(address));
-                // Empty packets, and those from sockets of other programs, must not be delivered either.
+                // Empty packets, and those from sockets of other programs, must not be delivered
+                // either.
                 let room = buf.get_mut(..packet.len()).filter(|room| !room.is_empty());
                 if let (Some(room), Some(source), ..=MAX_PACKET_BYTES) =
                     (room, source, packet.len())
@@ -147,7 +150,8 @@ mod unix {
         }
 
         async fn accept_stream(&self) -> Result<(UnixStream, Source), RecvError> {
-            // The dialling socket has no name. The address is not needed, because answers use the stream.
+            // The dialling socket has no name. The address is not needed, because answers use the
+            // stream.
             let nameless = SocketAddr::from(([127, 0, 0, 1], 0));
             tokio::select! {
                 biased;
@@ -163,8 +167,8 @@ mod unix {
 
         async fn close(&self) {
             self.unlink();
-            // Close the streams that were not accepted. Otherwise their peers would wait until the transport is
-            // dropped.
+            // Close the streams that were not accepted. Otherwise their peers would wait until the
+            // transport is dropped.
             while let Some(Ok(stream)) = self.streams.accept().now_or_never() {
                 drop(stream);
             }

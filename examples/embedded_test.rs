@@ -1,13 +1,14 @@
-//! Tests of an application that uses memberlist. A whole cluster runs in one thread, in virtual time, over a network in
-//! memory that can be partitioned and slowed down.
+//! Tests of an application that uses memberlist. A whole cluster runs in one thread, in virtual
+//! time, over a network in memory that can be partitioned and slowed down.
 //!
-//! The application is small: the live member with the first name is on duty. The tests check the failure of this
-//! member, a partition, and a network that loses packets.
+//! The application is small: the live member with the first name is on duty. The tests check the
+//! failure of this member, a partition, and a network that loses packets.
 //!
-//! The tests use tokio's paused clock. When all tasks wait, it advances to the next timer at once. So minutes of the
-//! protocol take milliseconds. This works only if all tasks wait for tokio's timers and channels. Do not use real
-//! sockets, `std::thread::sleep`, `std::time::Instant` or `spawn_blocking`. The notifications of a `Delegate` use
-//! `spawn_blocking`, so these tests receive events by `subscribe`.
+//! The tests use tokio's paused clock. When all tasks wait, it advances to the next timer at once.
+//! So minutes of the protocol take milliseconds. This works only if all tasks wait for tokio's
+//! timers and channels. Do not use real sockets, `std::thread::sleep`, `std::time::Instant` or
+//! `spawn_blocking`. The notifications of a `Delegate` use `spawn_blocking`, so these tests receive
+//! events by `subscribe`.
 //!
 //! ```text
 //! cargo run --release --example embedded_test
@@ -25,8 +26,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 // ---- the application -----------------------------------------------------------------------------
 
-/// Returns the member on duty, from the view of this node. The function is generic, so that it works with sockets in
-/// production and in memory here.
+/// Returns the member on duty, from the view of this node. The function is generic, so that it
+/// works with sockets in production and in memory here.
 fn on_duty<T: Transport>(node: &Memberlist<T>) -> Option<String> {
     node.members().first().map(|member| member.id().to_string())
 }
@@ -44,7 +45,8 @@ async fn cluster<const N: usize>(network: &MemoryNetwork, names: [&str; N]) -> [
     for name in names {
         let transport = network.bind(SocketAddr::from(([10, 0, 0, 1], 0))).expect("a free port");
         let mut config = Config::lan(name);
-        // Nodes try to reconnect to failed members at this interval. In production, 30 seconds are sufficient.
+        // Nodes try to reconnect to failed members at this interval. In production, 30 seconds are
+        // sufficient.
         config.protocol.reconnect_interval = Duration::from_secs(5);
         nodes.push(Memberlist::start(transport, config).await.expect("usable settings"));
     }
@@ -83,8 +85,8 @@ async fn expect(events: &mut Subscription, what: &str, wanted: impl Fn(&Event) -
     }
 }
 
-/// Subscribes to events, and takes the snapshot at the start. It is made at the first call of `next`, so later changes
-/// are events.
+/// Subscribes to events, and takes the snapshot at the start. It is made at the first call of
+/// `next`, so later changes are events.
 async fn subscribe(node: &Node) -> Subscription {
     let mut events = node.subscribe();
     expect(&mut events, "a snapshot", |event| matches!(event, Event::Snapshot { .. })).await;
@@ -126,7 +128,8 @@ async fn two_members_are_on_duty_during_a_partition() {
         [&ada, &bob, &eve, &joe].iter().all(|node| node.member_count() == 2)
     })
     .await;
-    // Gossip cannot guarantee that only one member is on duty. An application that needs this must use a quorum.
+    // Gossip cannot guarantee that only one member is on duty. An application that needs this must
+    // use a quorum.
     assert_eq!(on_duty(&bob).as_deref(), Some("ada"));
     assert_eq!(on_duty(&eve).as_deref(), Some("eve"));
 

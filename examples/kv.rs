@@ -1,10 +1,12 @@
 //! A replicated map on member state. Every node has the whole map, and accepts writes at any time.
 //!
-//! A node publishes its writes in its member state, and merges the states of all members. So a write also reaches nodes
-//! that join later or were cut off. When a member goes, the others publish its entries.
+//! A node publishes its writes in its member state, and merges the states of all members. So a
+//! write also reaches nodes that join later or were cut off. When a member goes, the others publish
+//! its entries.
 //!
-//! Writes of one key are ordered by a counter, and then by the writer's name. So the last writer wins on all nodes,
-//! whatever the order of arrival. A deleted key leaves a tombstone, so that an older write does not return.
+//! Writes of one key are ordered by a counter, and then by the writer's name. So the last writer
+//! wins on all nodes, whatever the order of arrival. A deleted key leaves a tombstone, so that an
+//! older write does not return.
 //!
 //! This is not a database:
 //! - There is no consensus. Of two simultaneous writes of a key, one is lost without an error.

@@ -1,8 +1,8 @@
 //! Measures a join burst: all nodes of a cluster join one seed at the same moment.
 //!
-//! The nodes share one process and use loopback sockets, with the settings of the preset. The time starts at the first
-//! join and ends when every node lists all nodes as alive. The program fails if a run takes longer than `--bound-s`, or
-//! if a healthy node is declared dead.
+//! The nodes share one process and use loopback sockets, with the settings of the preset. The time
+//! starts at the first join and ends when every node lists all nodes as alive. The program fails if
+//! a run takes longer than `--bound-s`, or if a healthy node is declared dead.
 //!
 //! ```text
 //! cargo run --release --example mass_join -- --nodes 100 --runs 20 --preset lan
@@ -91,7 +91,8 @@ impl Delegate for Deaths {
 async fn main() -> ExitCode {
     let flags = Flags::parse();
     let progress = progress(&flags);
-    // All nodes share one process, so they soon need more file descriptors than the usual soft limit allows.
+    // All nodes share one process, so they soon need more file descriptors than the usual soft
+    // limit allows.
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         say(&flags, &progress, &format!("could not raise the limit of file descriptors: {error}"));
     }
@@ -194,7 +195,8 @@ fn progress(flags: &Flags) -> ProgressBar {
     ProgressBar::with_draw_target(Some(u64::from(flags.runs)), target).with_style(style)
 }
 
-/// Prints a line. With `--json`, it goes to standard error, because standard output is for the JSON object.
+/// Prints a line. With `--json`, it goes to standard error, because standard output is for the JSON
+/// object.
 fn say(flags: &Flags, progress: &ProgressBar, line: &str) {
     progress.suspend(|| if flags.json { eprintln!("{line}") } else { println!("{line}") });
 }

@@ -1,14 +1,15 @@
 //! A node whose metrics Prometheus can read.
 //!
-//! The node has its own recorder, from the crate `metrics-exporter-prometheus`. The page `/metrics` shows its content.
+//! The node has its own recorder, from the crate `metrics-exporter-prometheus`. The page `/metrics`
+//! shows its content.
 //!
 //! ```text
 //! cargo run --example prometheus
 //! cargo run --example prometheus -- --serve 127.0.0.1:9100
 //! ```
 //!
-//! The first command starts two nodes on loopback, reads the page like Prometheus, prints some of its lines and ends.
-//! The second one keeps running. Prometheus reads it with this configuration:
+//! The first command starts two nodes on loopback, reads the page like Prometheus, prints some of
+//! its lines and ends. The second one keeps running. Prometheus reads it with this configuration:
 //!
 //! ```text
 //! scrape_configs: [{job_name: memberlist, static_configs: [{targets: ["127.0.0.1:9100"]}]}]
@@ -34,8 +35,8 @@ use tokio::time::{interval, sleep};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The interval at which the recorder sorts samples into buckets. Without this, they would use more and more memory if
-/// Prometheus does not read the page.
+/// The interval at which the recorder sorts samples into buckets. Without this, they would use more
+/// and more memory if Prometheus does not read the page.
 const UPKEEP: Duration = Duration::from_secs(5);
 /// The longest time to wait. It is sufficient on a busy machine.
 const BOUND: Duration = Duration::from_secs(60);
@@ -50,7 +51,8 @@ const SHOWN: [&str; 4] = [
 /// A node whose metrics Prometheus can read.
 #[derive(Parser)]
 struct Args {
-    /// Keep running, with the metrics of one node at http://ADDR:PORT/metrics. There is no access control
+    /// Keep running, with the metrics of one node at http://ADDR:PORT/metrics. There is no access
+    /// control
     #[arg(long, value_name = "ADDR:PORT")]
     serve: Option<SocketAddr>,
 }

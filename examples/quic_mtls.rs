@@ -20,8 +20,8 @@ use tokio::time::sleep;
 type Node = Memberlist<QuicTransport>;
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The time in which new connections replace those with the former certificates, also for the streams of calls.
-/// A program with slow requests adds the time of its longest one.
+/// The time in which new connections replace those with the former certificates, also for the
+/// streams of calls. A program with slow requests adds the time of its longest one.
 const RENEWAL_TIME: Duration = Duration::from_secs(70);
 
 #[tokio::main]

@@ -1,10 +1,11 @@
-//! Service discovery. Members announce services in their member state, and a consumer lists them on a web page.
+//! Service discovery. Members announce services in their member state, and a consumer lists them on
+//! a web page.
 //!
-//! A service is a key such as `service/web`, whose value is its address. The keys go with their member.
-//! The page is at `/`, and has the same content as JSON at `/services.json`.
+//! A service is a key such as `service/web`, whose value is its address. The keys go with their
+//! member. The page is at `/`, and has the same content as JSON at `/services.json`.
 //!
-//! Without arguments, the program starts three services and the page. It stops one service, waits until the page does
-//! not list it any more, and ends. With `--serve`, the page stays until Ctrl-C:
+//! Without arguments, the program starts three services and the page. It stops one service, waits
+//! until the page does not list it any more, and ends. With `--serve`, the page stays until Ctrl-C:
 //!
 //! ```text
 //! cargo run --release --example service_discovery
@@ -121,7 +122,8 @@ async fn main() -> Result<(), Failure> {
     let all =
         until_page(at, "all services are listed", |page| listed.iter().all(|s| page.contains(s)));
     println!("{}", all.await?);
-    // This sends no leave message, as if the process had crashed. The page changes when the member is declared dead.
+    // This sends no leave message, as if the process had crashed. The page changes when the member
+    // is declared dead.
     services[1].shutdown().await;
     let gone = until_page(at, "web-2 is not listed any more", |page| !page.contains("web-2"));
     println!("{}", gone.await?);

@@ -1,9 +1,11 @@
 //! An axum service that serves its routes and gossips on one port.
 //!
-//! A node dials a peer with `GET /gossip` and an HTTP upgrade, as a WebSocket client does. After the response, the
-//! connection belongs to the transport. The route is open to every client, so the nodes encrypt with a key.
+//! A node dials a peer with `GET /gossip` and an HTTP upgrade, as a WebSocket client does. After
+//! the response, the connection belongs to the transport. The route is open to every client, so the
+//! nodes encrypt with a key.
 //!
-//! The program starts three services, and reads the route `/members` of each. Then one service leaves.
+//! The program starts three services, and reads the route `/members` of each. Then one service
+//! leaves.
 //!
 //! ```text
 //! cargo run --release --example shared_port
@@ -40,7 +42,8 @@ type Node = Memberlist<StreamTransport>;
 const PATH: &str = "/gossip";
 const PROTOCOL: &str = "memberlist";
 
-/// Starts a node that advertises the service's address. Returns it with the route that the service must add.
+/// Starts a node that advertises the service's address. Returns it with the route that the service
+/// must add.
 async fn start_node(addr: SocketAddr, config: Config) -> Result<(Node, Router), Failure> {
     let transport = StreamTransport::new(StreamConfig::new(addr), |to| dial(to.addr))?;
     let route = Router::new().route(PATH, get(accept)).with_state(transport.acceptor());

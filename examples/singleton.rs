@@ -1,10 +1,12 @@
 //! One job in a cluster, which never runs on two members at once.
 //!
-//! The placement chooses a candidate, but each side of a partition has its own. So the candidate also needs a lease from
-//! a majority of fixed voters. Any two majorities share a voter, and a voter grants the lease to one process at a time.
+//! The placement chooses a candidate, but each side of a partition has its own. So the candidate
+//! also needs a lease from a majority of fixed voters. Any two majorities share a voter, and a
+//! voter grants the lease to one process at a time.
 //!
-//! The lease assumes that all clocks run at about the same rate, also while a machine is suspended. A process can still
-//! pause between its check of the lease and its next write. If that write would do harm, the storage must reject it.
+//! The lease assumes that all clocks run at about the same rate, also while a machine is suspended.
+//! A process can still pause between its check of the lease and its next write. If that write would
+//! do harm, the storage must reject it.
 //!
 //! The program splits a cluster on the network in memory, with a paused clock.
 //!
@@ -28,7 +30,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The time for which a voter rejects other candidates after a grant.
 const GRANT: Duration = Duration::from_secs(3);
-/// The time for which the candidate uses its grants. The difference covers clock drift and one step of the job.
+/// The time for which the candidate uses its grants. The difference covers clock drift and one step
+/// of the job.
 const LEASE: Duration = Duration::from_secs(2);
 /// The timeout of a vote, and the pause between two renewals.
 const RENEWAL: Duration = Duration::from_millis(400);
@@ -37,7 +40,8 @@ const RENEWAL: Duration = Duration::from_millis(400);
 struct Lease(watch::Receiver<Instant>);
 
 impl Lease {
-    /// Starts to vote and to compete. All members need the same `voters`: a list from `members()` shrinks in a partition.
+    /// Starts to vote and to compete. All members need the same `voters`: a list from `members()`
+    /// shrinks in a partition.
     fn start<T: Transport>(
         node: Memberlist<T>,
         requests: IncomingRequests,
@@ -55,7 +59,8 @@ impl Lease {
         Self(lease)
     }
 
-    /// Returns whether this process may run the job now. Call it before each step, and keep a step well below 1 s.
+    /// Returns whether this process may run the job now. Call it before each step, and keep a step
+    /// well below 1 s.
     fn is_held(&self) -> bool {
         Instant::now() < *self.0.borrow()
     }
@@ -100,7 +105,8 @@ async fn compete<T: Transport>(
     }
 }
 
-/// Returns the member that holds the lease after this time. Fails if two members hold it at once, or none at the end.
+/// Returns the member that holds the lease after this time. Fails if two members hold it at once,
+/// or none at the end.
 async fn runner_after(leases: &[Lease], time: Duration) -> Result<usize> {
     let runners = || (0..leases.len()).filter(|index| leases[*index].is_held());
     let end = Instant::now() + time;
@@ -113,7 +119,8 @@ async fn runner_after(leases: &[Lease], time: Duration) -> Result<usize> {
     Ok(runners().next().ok_or("no member runs the job")?)
 }
 
-/// Cuts off the runner with a minority, heals the network, and restarts the runner. Returns the runner after each step.
+/// Cuts off the runner with a minority, heals the network, and restarts the runner. Returns the
+/// runner after each step.
 pub(crate) async fn trial(size: usize, minority: usize, seed: u64) -> Result<[usize; 4]> {
     let network = MemoryNetwork::new(seed);
     network.set_default_link(LinkConfig { delay: Duration::from_millis(1), ..Default::default() });

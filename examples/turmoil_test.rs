@@ -1,7 +1,8 @@
 //! A test of three hosts under the network simulator `turmoil`, with a partition.
 //!
-//! The nodes gossip over turmoil's TCP, so its faults affect them and the application's own connections alike. The test
-//! cuts off one host, and then repairs the network. It runs in virtual time, and a seed decides the whole run.
+//! The nodes gossip over turmoil's TCP, so its faults affect them and the application's own
+//! connections alike. The test cuts off one host, and then repairs the network. It runs in virtual
+//! time, and a seed decides the whole run.
 //!
 //! ```text
 //! cargo run --release --example turmoil_test
@@ -65,7 +66,8 @@ async fn run_host(host: &'static str, nodes: Nodes, seed: u64) -> Result {
     std::future::pending().await
 }
 
-/// Runs the simulation until each host lists the expected members. Returns the time since its start.
+/// Runs the simulation until each host lists the expected members. Returns the time since its
+/// start.
 fn until_listed(sim: &mut Sim<'_>, nodes: &Nodes, expected: [&str; 3]) -> Result<Duration> {
     let names =
         |node: &Node| node.members().iter().map(|it| it.name()).collect::<Vec<_>>().join(" ");

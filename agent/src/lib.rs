@@ -6,8 +6,8 @@
 //! memberlist-agent keygen
 //! ```
 //!
-//! Over QUIC, every node has the cluster's key or a certificate. The agent reloads certificate files when they change.
-//! The manual's page `memberlist::guide::certificates` has the commands.
+//! Over QUIC, every node has the cluster's key or a certificate. The agent reloads certificate
+//! files when they change. The manual's page `memberlist::guide::certificates` has the commands.
 //!
 //! | flag | effect |
 //! |---|---|
@@ -20,19 +20,22 @@
 //! | `--http` | Serves a live page about the node, and metrics for Prometheus. |
 //! | `--json` | Prints one JSON object a line instead of aligned text. |
 //!
-//! The agent reads commands from standard input, one a line, and runs them in order. `help` lists them. A line
-//! may also be a JSON list of strings, whose items stay whole. Events and
-//! answers go to standard output. Logs go to standard error, and `RUST_LOG` sets their level (default `warn`). The end
-//! of the input does not stop the agent.
+//! The agent reads commands from standard input, one a line, and runs them in order. `help` lists
+//! them. A line may also be a JSON list of strings, whose items stay whole. Events and answers go
+//! to standard output. Logs go to standard error, and `RUST_LOG` sets their level (default `warn`).
+//! The end of the input does not stop the agent.
 //!
-//! `quit`, SIGINT, SIGTERM and SIGHUP stop the agent. SIGHUP arrives when the terminal closes. The agent first sends a
-//! leave message to the cluster. A SIGINT or SIGTERM during this time stops it at once.
+//! `quit`, SIGINT, SIGTERM and SIGHUP stop the agent. SIGHUP arrives when the terminal closes. The
+//! agent first sends a leave message to the cluster. A SIGINT or SIGTERM during this time stops it
+//! at once.
 //!
-//! The agent also stops if standard output is a pipe and its reader closes it. It prints the reason to standard error.
-//! If standard output cannot be written for another reason, such as a full disk, the agent keeps running and drops
-//! lines. The log has the number of lost lines as soon as a line can be written again.
+//! The agent also stops if standard output is a pipe and its reader closes it. It prints the reason
+//! to standard error. If standard output cannot be written for another reason, such as a full disk,
+//! the agent keeps running and drops lines. The log has the number of lost lines as soon as a line
+//! can be written again.
 //!
-//! The log never blocks the agent. If 16 MiB of it wait for their reader, the agent drops and counts further lines.
+//! The log never blocks the agent. If 16 MiB of it wait for their reader, the agent drops and
+//! counts further lines.
 //!
 //! | exit status | meaning |
 //! |---|---|
@@ -40,8 +43,8 @@
 //! | 1 | The agent could not start, could not write its last lines, was stopped at once, or has lost its name in a Serf pool. |
 //! | 2 | The flags are invalid. |
 //!
-//! In the background of a shell (`memberlist-agent ... &`), the agent runs without input until `fg` brings it back.
-//! Under `nohup` it continues when its terminal closes.
+//! In the background of a shell (`memberlist-agent ... &`), the agent runs without input until `fg`
+//! brings it back. Under `nohup` it continues when its terminal closes.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(unix), allow(unused, reason = "only Unix has the control socket"))]
@@ -82,7 +85,8 @@ use crate::output::report::Report;
 use crate::output::{Output, Writer};
 use crate::serf::tags::TagsFile;
 
-/// The exit status after a failed start, a failed write, or a stop that did not wait for the leave message.
+/// The exit status after a failed start, a failed write, or a stop that did not wait for the leave
+/// message.
 const FAILED: u8 = 1;
 /// The longest time to write the last lines. The reader of the output may have stopped reading.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -201,7 +205,8 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     Ok(finish(&output, writer).await.unwrap_or(status))
 }
 
-/// Starts the node, and the task that reports messages. With `memberlist-agent serf`, it is a member of a Serf pool.
+/// Starts the node, and the task that reports messages. With `memberlist-agent serf`, it is a
+/// member of a Serf pool.
 async fn start(
     args: &Args,
     config: Config,
@@ -226,7 +231,8 @@ async fn start(
 
 /// Sends the leave message and closes the node.
 ///
-/// From here on, a line is dropped if the output queue is full. A blocked output must not delay the end.
+/// From here on, a line is dropped if the output queue is full. A blocked output must not delay the
+/// end.
 async fn end(
     agent: Arc<Agent>,
     stop: Stop,

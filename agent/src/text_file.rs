@@ -16,7 +16,8 @@ const MAX_SETTINGS_MIB: u64 = 4;
 /// The error of a file in UTF-16.
 pub(crate) const UTF_16: &str = "the file is saved as UTF-16; save it as UTF-8";
 
-/// Returns the text of a file, without a byte-order mark. An error says what is wrong with the encoding.
+/// Returns the text of a file, without a byte-order mark. An error says what is wrong with the
+/// encoding.
 pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
     if is_utf_16(bytes) {
         return Err(UTF_16);
@@ -25,7 +26,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
     std::str::from_utf8(text).map_err(|_| "the file is not saved as UTF-8")
 }
 
-/// Reads a file with settings, up to their limit. The file may be a pipe, so its size is unknown in advance.
+/// Reads a file with settings, up to their limit. The file may be a pipe, so its size is unknown in
+/// advance.
 pub(crate) fn read_settings(path: &Path) -> io::Result<Vec<u8>> {
     let limit = MAX_SETTINGS_MIB << 20;
     let mut bytes = Vec::new();

@@ -1,7 +1,8 @@
 //! The overhead of encryption and decryption over the cipher alone, in percent.
 //!
-//! The cases alternate in short batches, and the fastest batch of each is compared. So other programs on the machine
-//! disturb all cases in the same way, or none. Use this for ratios, and `layers` for distributions.
+//! The cases alternate in short batches, and the fastest batch of each is compared. So other
+//! programs on the machine disturb all cases in the same way, or none. Use this for ratios, and
+//! `layers` for distributions.
 #![allow(missing_docs, clippy::print_stdout)]
 
 use std::hint::black_box;
@@ -117,7 +118,8 @@ fn opening<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyr
     );
 }
 
-/// Measures the layers of a node with a packet of 1,400 bytes, with and without encryption and label.
+/// Measures the layers of a node with a packet of 1,400 bytes, with and without encryption and
+/// label.
 fn node_layers() {
     let mut on = Config::lan("on");
     on.label = LABEL.to_owned();

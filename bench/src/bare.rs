@@ -1,7 +1,7 @@
 //! The lower limit for idle nodes: pings and answers over tokio's sockets.
 //!
-//! Each node pings another one once a second. There is no membership and no failure detection. With the same settings,
-//! runtime and kernel, a library cannot have lower figures.
+//! Each node pings another one once a second. There is no membership and no failure detection. With
+//! the same settings, runtime and kernel, a library cannot have lower figures.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

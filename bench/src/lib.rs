@@ -1,5 +1,5 @@
-//! Benchmarks that run several membership libraries through the same scenario. `benches/` measures the parts of this
-//! library separately.
+//! Benchmarks that run several membership libraries through the same scenario. `benches/` measures
+//! the parts of this library separately.
 
 pub mod bare;
 pub mod cluster;

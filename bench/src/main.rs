@@ -31,15 +31,18 @@ struct Flags {
 enum Command {
     /// Run clusters of each library through the same scenario, and print a table of the results
     Cluster(ClusterFlags),
-    /// Measure how long it takes to write and read an encrypted gossip packet, beside the crate `memberlist`
+    /// Measure how long it takes to write and read an encrypted gossip packet, beside the crate
+    /// `memberlist`
     Packets {
         /// Measurements of each library. They alternate
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
         rounds: u16,
     },
-    /// Write docs/PERFORMANCE.md and its plot from the stored results, after measuring the slices that have none
+    /// Write docs/PERFORMANCE.md and its plot from the stored results, after measuring the slices
+    /// that have none
     Page(PageFlags),
-    /// Measure slices of docs/PERFORMANCE.md, and replace their results in bench/results. Needs root
+    /// Measure slices of docs/PERFORMANCE.md, and replace their results in bench/results. Needs
+    /// root
     Measure {
         /// The slices
         #[arg(required = true)]
@@ -67,8 +70,8 @@ enum Command {
 
 #[derive(Args, Debug)]
 struct PageFlags {
-    /// Try the measurements with tiny clusters. Only `lan` and `distance` then run Go, and no slice runs al8n or kinship.
-    /// All files go to target/performance-trial
+    /// Try the measurements with tiny clusters. Only `lan` and `distance` then run Go, and no slice
+    /// runs al8n or kinship. All files go to target/performance-trial
     #[arg(long)]
     trial: bool,
 }
@@ -113,25 +116,26 @@ struct ClusterFlags {
     /// Simultaneous joins
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
-    /// Milliseconds between the end of a join and the start of the next one, if the mass join would overload the host
+    /// Milliseconds between the end of a join and the start of the next one, if the mass join would
+    /// overload the host
     #[arg(long, default_value_t = 0)]
     join_pause_ms: u64,
     /// Bytes of the broadcast
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=1024))]
     broadcast_bytes: u16,
-    /// The seed of the first run, which selects the nodes that are killed and those that leave. Each further run uses
-    /// the next one
+    /// The seed of the first run, which selects the nodes that are killed and those that leave.
+    /// Each further run uses the next one
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Nodes that are killed together. Default: one in a hundred, and at least one
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     killed: Option<u16>,
-    /// Percent of all IP packets that are lost from the first kill on. Each program then runs in a network namespace of
-    /// its own, which needs root, unshare, nsenter, ip and nft
+    /// Percent of all IP packets that are lost from the first kill on. Each program then runs in a
+    /// network namespace of its own, which needs root, unshare, nsenter, ip and nft
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=90))]
     loss: u8,
-    /// Processes over which the nodes of this library are spread, if one process may not open enough files. Needs
-    /// `--parts none`
+    /// Processes over which the nodes of this library are spread, if one process may not open
+    /// enough files. Needs `--parts none`
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     processes: u16,
     /// The setting `crash_window` of this library, in milliseconds. Default: the library's own
@@ -305,7 +309,8 @@ struct Outputs {
 }
 
 impl Outputs {
-    /// Checks before the runs that the files can be written. Existing files keep their content until there are results.
+    /// Checks before the runs that the files can be written. Existing files keep their content
+    /// until there are results.
     fn check(&self) -> Result<(), String> {
         if self.json.is_some() && self.json == self.plot {
             return Err("--json and --plot: the same file".into());

@@ -22,7 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 static CA: OnceLock<ClusterCa> = OnceLock::new();
 
-/// Uses this CA for the certificates of this process, as PEM. Nodes of several processes need a common one.
+/// Uses this CA for the certificates of this process, as PEM. Nodes of several processes need a
+/// common one.
 ///
 /// # Errors
 /// Fails if the certificate or the key is invalid.

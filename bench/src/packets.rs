@@ -1,4 +1,5 @@
-//! The time to write and encrypt a gossip packet, and to decrypt and read it, compared with the crate `memberlist`.
+//! The time to write and encrypt a gossip packet, and to decrypt and read it, compared with the
+//! crate `memberlist`.
 //!
 //! Both use AES-128-GCM.
 
@@ -47,8 +48,8 @@ impl Round {
 /// Measures both libraries alternately, and returns a table of the medians.
 ///
 /// # Errors
-/// Fails if the layers cannot be created. If the other crate is missing, only this library is measured, and the table
-/// has a note.
+/// Fails if the layers cannot be created. If the other crate is missing, only this library is
+/// measured, and the table has a note.
 pub fn compare(rounds: u16) -> Result<String, String> {
     let peer = Programs::of_this_workspace().build(Library::Al8n);
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());

@@ -1,11 +1,13 @@
 //! A web service that is ready to copy: several processes share a cache.
 //!
-//! - **Peers**: each process publishes its web address in its member state. A process without one gets no pages.
-//! - **Consistent hashing**: each page belongs to one process. The others redirect to it. When a member joins or goes,
-//!   only its share of the pages moves.
+//! - **Peers**: each process publishes its web address in its member state. A process without one
+//!   gets no pages.
+//! - **Consistent hashing**: each page belongs to one process. The others redirect to it. When a
+//!   member joins or goes, only its share of the pages moves.
 //! - **Invalidation**: a change of a page is broadcast, and the owner drops its copy.
 //! - **Metrics** for Prometheus are at `/metrics`.
-//! - **SIGTERM and Ctrl-C**: the process gives up its pages, serves the last redirects, and leaves the cluster.
+//! - **SIGTERM and Ctrl-C**: the process gives up its pages, serves the last redirects, and leaves
+//!   the cluster.
 //!
 //! Without arguments, the program starts three processes of itself, tries all of this, and ends:
 //!
@@ -39,8 +41,8 @@ use tokio::net::TcpListener;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// How long the listener stays open after the process has given up its pages. In this time, the change reaches all
-/// processes, and clients follow the last redirects.
+/// How long the listener stays open after the process has given up its pages. In this time, the
+/// change reaches all processes, and clients follow the last redirects.
 const REDIRECT_GRACE: Duration = Duration::from_secs(2);
 
 /// Serves pages from a shared cache. Without --name, tries the service with three processes.

@@ -1,4 +1,5 @@
-//! The opening and the batches of a multiplexed stream. The first byte of an input selects the parser.
+//! The opening and the batches of a multiplexed stream. The first byte of an input selects the
+//! parser.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Bodies that native messages carry as opaque bytes: delta sync, key messages, state digests and extensions.
+//! Bodies that native messages carry as opaque bytes: delta sync, key messages, state digests and
+//! extensions.
 
 use memberlist_protocol::keys::{Answering, Asking, HeldKey, KeyRequest, KeyResult, status};
 use memberlist_protocol::wire::sync::{self, Mark, Partitioning, SyncLimits, SyncStep};

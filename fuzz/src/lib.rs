@@ -1,6 +1,7 @@
 //! Checks and valid inputs that several fuzz targets share.
 //!
-//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted the bytes.
+//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted
+//! the bytes.
 
 pub mod bodies;
 pub mod packets;
@@ -21,7 +22,8 @@ pub fn split_pieces(input: &[u8]) -> Option<([usize; 4], &[u8])> {
     Some((lengths.map(|len| usize::from(len) + 1), stream))
 }
 
-/// Writes valid inputs into the corpus, which is the first directory among the arguments of libFuzzer.
+/// Writes valid inputs into the corpus, which is the first directory among the arguments of
+/// libFuzzer.
 ///
 /// # Panics
 /// Panics if `check` rejects a seed, since the fuzzer would then hardly reach that parser.

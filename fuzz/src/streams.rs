@@ -20,7 +20,8 @@ const AT_ONCE: &[usize] = &[usize::MAX];
 /// The messages of a stream, and how the stream has ended.
 type Received = (Vec<StreamItem>, Result<(), StreamError>);
 
-/// Checks that the result does not depend on the pieces of a stream, and that its messages survive a round trip.
+/// Checks that the result does not depend on the pieces of a stream, and that its messages survive
+/// a round trip.
 ///
 /// The input starts with the [lengths of the pieces](split_pieces).
 pub fn check(format: WireFormat, input: &[u8]) -> bool {
@@ -45,7 +46,8 @@ fn tight_limits() -> StreamLimits {
     limits
 }
 
-/// Returns limits above the 64 KiB at which decompression needs a permission. The defaults would slow the fuzzer down.
+/// Returns limits above the 64 KiB at which decompression needs a permission. The defaults would
+/// slow the fuzzer down.
 fn wide_limits() -> StreamLimits {
     let mut limits = StreamLimits::default();
     limits.max_message_bytes = 100 * 1024;
@@ -120,7 +122,8 @@ fn frames(dialect: Dialect, item: &StreamItem) -> Option<MessageFrames> {
         StreamItem::Response { status, body } => MessageFrames::response(*status, body.clone()),
         StreamItem::Error(text) => {
             assert!(!text.contains(char::is_control), "{text:?} is not safe for a terminal");
-            // The replacement of an invalid byte has three bytes, so a received text can exceed the limit.
+            // The replacement of an invalid byte has three bytes, so a received text can exceed the
+            // limit.
             (text.len() <= MAX_ERROR_BYTES).then(|| MessageFrames::error(dialect, text))?
         }
         StreamItem::Busy(busy) => MessageFrames::busy(busy),
@@ -150,7 +153,8 @@ pub fn seeds(dialect: Dialect) -> Vec<Vec<u8>> {
         let messages = sample_frames(dialect).into_iter();
         seeds.extend(messages.map(|frames| write(dialect, frames.compressed(compress))));
     }
-    // This message has two frames in the native format. In Go's format, its decompression needs a permission.
+    // This message has two frames in the native format. In Go's format, its decompression needs a
+    // permission.
     let large = MessageFrames::user(dialect, vec![0; 66_000].into());
     seeds.push(write(dialect, large.compressed(true)));
     prefixed(&SEED_PIECES, seeds)

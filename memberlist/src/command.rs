@@ -45,7 +45,8 @@ impl Question {
 /// A peer that has sent its state and requests this node's.
 pub(crate) struct QueuedPushPull {
     pub(crate) question: Question,
-    /// Signals the end of the wait in the queue. The other end is closed when the stream's task stops waiting.
+    /// Signals the end of the wait in the queue. The other end is closed when the stream's task
+    /// stops waiting.
     pub(crate) started: oneshot::Sender<()>,
 }
 
@@ -55,7 +56,8 @@ pub(crate) struct PeerWithOtherKey {
     pub(crate) peer: Peer,
     /// The key that the peer used.
     pub(crate) key: memberlist_security::Fingerprint,
-    /// Delays the removal of that key until the peer has the primary key. Only the sender of a push/pull has it.
+    /// Delays the removal of that key until the peer has the primary key. Only the sender of a
+    /// push/pull has it.
     pub(crate) _transfer: Option<tokio::sync::OwnedRwLockReadGuard<()>>,
     /// Whether the peer joined with this exchange.
     pub(crate) joins: bool,
@@ -64,9 +66,11 @@ pub(crate) struct PeerWithOtherKey {
 /// A plain call of the state machine, with the current time.
 type Call = Box<dyn FnOnce(&mut Membership, Instant) + Send>;
 
-/// A command to the node's task. Commands are boxed in the queue, because a new channel allocates room for 32 entries.
+/// A command to the node's task. Commands are boxed in the queue, because a new channel allocates
+/// room for 32 entries.
 ///
-/// Work that needs only the state machine is a [`Call`](Self::Call). All other variants need the state of the driver.
+/// Work that needs only the state machine is a [`Call`](Self::Call). All other variants need the
+/// state of the driver.
 pub(crate) enum Command {
     Call(Call),
     Join {
@@ -96,7 +100,8 @@ pub(crate) enum Command {
     LargePacket(Peer, Vec<u8>),
 }
 
-/// Sends commands to the node's task. It does not keep the node alive, so the node ends with its last handle.
+/// Sends commands to the node's task. It does not keep the node alive, so the node ends with its
+/// last handle.
 #[derive(Clone)]
 pub(crate) struct Commands(pub(crate) mpsc::WeakSender<Box<Command>>);
 

@@ -1,7 +1,8 @@
-//! A transport and its streams as trait objects, so that this crate compiles the node once for all transports.
+//! A transport and its streams as trait objects, so that this crate compiles the node once for all
+//! transports.
 //!
-//! The crate that polls a future also compiles it, even if its function is not generic. So the handle gets each large
-//! future in a box, from a function that is neither generic nor async.
+//! The crate that polls a future also compiles it, even if its function is not generic. So the
+//! handle gets each large future in a box, from a function that is neither generic nor async.
 
 use std::any::Any;
 use std::io;
@@ -33,7 +34,8 @@ impl<S: ReadWrite + 'static> DowncastStream for S {
 
 /// The methods of [`Transport`] that a node uses.
 ///
-/// `send_packet` is missing, since its box would cost an allocation for each packet. The driver calls it on the real type.
+/// `send_packet` is missing, since its box would cost an allocation for each packet. The driver
+/// calls it on the real type.
 pub(crate) trait DynTransport: Send + Sync + 'static {
     fn open_stream<'a>(
         &'a self,

@@ -23,11 +23,12 @@ pub enum StartError {
     /// The settings, the meta or the address of the transport cannot be used.
     #[error(transparent)]
     Protocol(#[from] memberlist_protocol::StartError),
-    /// This node's announcement may not fit into one packet. The node could then not refute a false report of its
-    /// death.
+    /// This node's announcement may not fit into one packet. The node could then not refute a false
+    /// report of its death.
     ///
-    /// An announcement holds the meta, the name and up to 128 bytes of other fields. The packet also needs room for the
-    /// label and the encryption. If the node has keys, this room is needed even while encryption is off.
+    /// An announcement holds the meta, the name and up to 128 bytes of other fields. The packet
+    /// also needs room for the label and the encryption. If the node has keys, this room is needed
+    /// even while encryption is off.
     #[error(
         "this node's announcement can have {} bytes, more than a packet with {max_packet_bytes} bytes holds \
          (`protocol.max_packet_bytes`, or the transport's limit). It consists of {max_meta_bytes} bytes of meta \
@@ -76,8 +77,8 @@ pub enum StartError {
         /// The size that a node needs, in bytes.
         least: usize,
     },
-    /// The transport's certificate has another name than this node. Peers accept a node only under the name in its
-    /// certificate.
+    /// The transport's certificate has another name than this node. Peers accept a node only under
+    /// the name in its certificate.
     #[error(
         "this node's name is {name}, but its certificate names {certified}; use the name of the certificate"
     )]
@@ -97,7 +98,8 @@ pub enum StartError {
     #[cfg(feature = "net")]
     #[error(transparent)]
     Bind(#[from] memberlist_transport_net::BindError),
-    /// The address for [`Memberlist::bind`](crate::Memberlist::bind) is invalid, or its host name has no address.
+    /// The address for [`Memberlist::bind`](crate::Memberlist::bind) is invalid, or its host name
+    /// has no address.
     #[error("this node cannot be bound to the given address: {0}")]
     BindAddress(std::io::Error),
     /// The system's source of random numbers failed.
@@ -149,9 +151,11 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// Returns the error of the first seed that has [rejected](ExchangeError::is_rejection) this node.
+    /// Returns the error of the first seed that has [rejected](ExchangeError::is_rejection) this
+    /// node.
     ///
-    /// Returns `None` if all seeds were unreachable or busy. This node may then be the first of its cluster.
+    /// Returns `None` if all seeds were unreachable or busy. This node may then be the first of its
+    /// cluster.
     pub fn rejection(&self) -> Option<&ExchangeError> {
         match self {
             Self::NoneReached(results) => results.iter().find_map(SeedResult::rejection),
@@ -173,19 +177,21 @@ pub struct SeedResult {
 }
 
 impl SeedResult {
-    /// Returns whether a node has answered at this seed and admitted this one. It may be this node itself: see
-    /// [`is_own`](Self::is_own).
+    /// Returns whether a node has answered at this seed and admitted this one. It may be this node
+    /// itself: see [`is_own`](Self::is_own).
     pub fn is_joined(&self) -> bool {
         self.attempts.iter().any(|attempt| attempt.result.is_ok())
     }
 
-    /// Returns whether only this node itself answered. That is normal for the first node of a cluster.
+    /// Returns whether only this node itself answered. That is normal for the first node of a
+    /// cluster.
     pub fn is_own(&self) -> bool {
         let mut answered = self.attempts.iter().filter(|attempt| attempt.result.is_ok()).peekable();
         answered.peek().is_some() && answered.all(|attempt| attempt.is_own)
     }
 
-    /// Returns the error of the first address that has [rejected](ExchangeError::is_rejection) this node.
+    /// Returns the error of the first address that has [rejected](ExchangeError::is_rejection) this
+    /// node.
     pub fn rejection(&self) -> Option<&ExchangeError> {
         self.errors().find(|error| error.is_rejection())
     }
@@ -262,13 +268,14 @@ fn describe(results: &[SeedResult]) -> String {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaveError {
-    /// The leave message was not sent to enough members in time. The node has left, and sends the message until it is
-    /// shut down.
+    /// The leave message was not sent to enough members in time. The node has left, and sends the
+    /// message until it is shut down.
     #[error(
         "the leave message was not fully sent within {0:?}; some members may report a failure instead"
     )]
     Timeout(Duration),
-    /// The node has left, but some of its broadcasts were not sent in time. The node sends them until it is shut down.
+    /// The node has left, but some of its broadcasts were not sent in time. The node sends them
+    /// until it is shut down.
     #[error("{unsent} broadcasts were not sent within {timeout:?}; leave with a longer timeout")]
     BroadcastsUnsent {
         /// The number of unsent broadcasts.
@@ -276,8 +283,8 @@ pub enum LeaveError {
         /// The timeout.
         timeout: Duration,
     },
-    /// The node has left, but some answers to requests have not reached their senders in time. The node sends them
-    /// until it is shut down.
+    /// The node has left, but some answers to requests have not reached their senders in time. The
+    /// node sends them until it is shut down.
     #[error("{unsent} answers were not delivered within {timeout:?}; leave with a longer timeout")]
     AnswersUnsent {
         /// The number of answers without a receipt.

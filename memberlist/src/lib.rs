@@ -1,12 +1,12 @@
 //! Cluster membership and failure detection: who is alive?
 //!
-//! Nodes gossip over a [`Transport`], without a central server. The protocol is SWIM with the Lifeguard
-//! extensions, as in HashiCorp's Go `memberlist`. Every member learns which members join, leave and fail, and
-//! receives the broadcasts of the application.
+//! Nodes gossip over a [`Transport`], without a central server. The protocol is SWIM with the
+//! Lifeguard extensions, as in HashiCorp's Go `memberlist`. Every member learns which members join,
+//! leave and fail, and receives the broadcasts of the application.
 //!
-//! One generic [`Memberlist<T>`](Memberlist) runs over UDP and TCP, over TCP alone, or over QUIC. Three layers wrap its
-//! traffic: LZ4 compression, AES-GCM encryption with keys that rotate in a running cluster, and a
-//! [label](Config::label) that keeps clusters apart.
+//! One generic [`Memberlist<T>`](Memberlist) runs over UDP and TCP, over TCP alone, or over QUIC.
+//! Three layers wrap its traffic: LZ4 compression, AES-GCM encryption with keys that rotate in a
+//! running cluster, and a [label](Config::label) that keeps clusters apart.
 //!
 //! ```
 //! use memberlist::{Config, Memberlist};
@@ -25,8 +25,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The manual is [`guide`]. Its page [two hosts](guide::two_hosts) has a complete program with seeds, a key and a leave
-//! at SIGTERM. The names of the reference, by topic:
+//! The manual is [`guide`]. Its page [two hosts](guide::two_hosts) has a complete program with
+//! seeds, a key and a leave at SIGTERM. The names of the reference, by topic:
 //!
 //! | topic | start with | further names | errors |
 //! |---|---|---|---|
@@ -46,15 +46,15 @@
 //! | key rotation | [`Keys`] | [`KeyReport`], [`KeyAnswer`], [`KeyUse`], [`HeldKey`] | [`KeysError`], [`KeyFailure`] |
 //! | diagnosis | [`Health`] | [`Explanation`], [`Finding`], [`Stats`], [`Drops`] | [`PingError`] |
 //!
-//! Each transport has a module: [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC, [`streams`] uses the
-//! application's connections, and [`memory`] is for tests.
+//! Each transport has a module: [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC,
+//! [`streams`] uses the application's connections, and [`memory`] is for tests.
 //!
-//! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
-//! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`,
-//! `dev-certs-aws-lc-rs`, `dns`, `serde` and `typed` are optional.
+//! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`,
+//! `metrics` and `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`,
+//! `tcp-aws-lc-rs`, `dev-certs`, `dev-certs-aws-lc-rs`, `dns`, `serde` and `typed` are optional.
 //!
-//! Some public signatures contain types of other crates. If your program names such a type, it must depend on the same
-//! version of that crate:
+//! Some public signatures contain types of other crates. If your program names such a type, it must
+//! depend on the same version of that crate:
 //!
 //! | crate | public items |
 //! |---|---|
@@ -177,7 +177,8 @@ pub use memberlist_transport_quic as quic;
 #[doc(inline)]
 pub use memberlist_transport_tcp as tcp;
 
-/// Packets and streams over streams that the application dials and accepts, for example on its HTTP port.
+/// Packets and streams over streams that the application dials and accepts, for example on its HTTP
+/// port.
 ///
 #[cfg(any(feature = "tcp", feature = "tcp-aws-lc-rs"))]
 #[doc(inline)]

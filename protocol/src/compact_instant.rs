@@ -1,4 +1,5 @@
-//! A point in time in 8 bytes, for the records that exist once for each member. An `Instant` needs 16.
+//! A point in time in 8 bytes, for the records that exist once for each member. An `Instant`
+//! needs 16.
 
 use std::num::NonZeroU64;
 use std::sync::OnceLock;

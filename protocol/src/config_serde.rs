@@ -1,6 +1,7 @@
 //! Reads and writes settings files (cargo feature `serde`).
 //!
-//! Durations have units, such as `200ms`. The code is written by hand instead of derived, for three reasons:
+//! Durations have units, such as `200ms`. The code is written by hand instead of derived, for three
+//! reasons:
 //!
 //! - A file may start from a preset.
 //! - An unknown name is rejected with a suggestion.
@@ -62,7 +63,8 @@ impl<'de> Deserialize<'de> for DurationString {
     }
 }
 
-/// The settings of a node's file outside `protocol`, by their table. The top of the file has an empty name.
+/// The settings of a node's file outside `protocol`, by their table. The top of the file has an
+/// empty name.
 ///
 /// The reader of one table cannot see the other tables, so their names stand here.
 const TABLES: [(&str, &str); 4] = [
@@ -89,7 +91,8 @@ const TABLES: [(&str, &str); 4] = [
     ("transport.tls", "dir cert ca crl bind_names"),
 ];
 
-/// Returns where a setting belongs, as in "in the table `encryption`". Several tables can have the same name.
+/// Returns where a setting belongs, as in "in the table `encryption`". Several tables can have the
+/// same name.
 #[doc(hidden)]
 pub fn place_of(setting: &str) -> Option<String> {
     let mut places = Vec::new();
@@ -107,7 +110,8 @@ pub fn place_of(setting: &str) -> Option<String> {
     if places.is_empty() { None } else { Some(places.join(", or ")) }
 }
 
-/// Adds the right place to the error of a derived reader about an unknown name. Serde has that name only in its text.
+/// Adds the right place to the error of a derived reader about an unknown name. Serde has that name
+/// only in its text.
 #[doc(hidden)]
 pub fn with_place<E: Error>(error: E) -> E {
     let text = error.to_string();
@@ -128,7 +132,8 @@ pub fn with_place<E: Error>(error: E) -> E {
 pub struct SettingErrors(Vec<String>);
 
 impl SettingErrors {
-    /// Adds an unknown name below `path`, with its right table, or else the nearest of the `known` names.
+    /// Adds an unknown name below `path`, with its right table, or else the nearest of the `known`
+    /// names.
     pub fn unknown(&mut self, path: &str, name: &str, known: &[&str]) {
         let meant = nearest(name, known).map(|known| format!(", did you mean `{path}{known}`?"));
         let has_plural = known.iter().any(|known| known.strip_suffix('s') == Some(name));
@@ -155,8 +160,8 @@ impl SettingErrors {
 
 /// Reads a map, entry by entry.
 ///
-/// `read` reads one value, or returns `false` for an unknown name. A value that cannot be read is one error, and the
-/// entries after it are still read. `known` has the names for suggestions.
+/// `read` reads one value, or returns `false` for an unknown name. A value that cannot be read is
+/// one error, and the entries after it are still read. `known` has the names for suggestions.
 ///
 /// # Errors
 /// Fails if the input is not a map with text keys.
@@ -171,7 +176,8 @@ pub fn read_map<'de, M: MapAccess<'de>>(
         let name = match map.next_key::<String>() {
             Ok(Some(name)) => name,
             Ok(None) => return Ok(()),
-            // Some formats cannot continue after a bad value. The errors found so far are still reported.
+            // Some formats cannot continue after a bad value. The errors found so far are still
+            // reported.
             Err(_) if !errors.0.is_empty() => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -244,8 +250,8 @@ pub fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     (best.0 >= ALIKE).then_some(best.1)
 }
 
-/// Reads and writes the fields of a type by name, as `field: kind`. The kind is `duration` for a duration, and `plain`
-/// for all types that serde supports.
+/// Reads and writes the fields of a type by name, as `field: kind`. The kind is `duration` for a
+/// duration, and `plain` for all types that serde supports.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! human_fields {
@@ -348,7 +354,8 @@ human_fields!(Lifeguard {
 /// The name of the entry that selects the preset.
 pub const PRESET: &str = "preset";
 
-/// Returns whether a value in a file is this name. Letter case and surrounding white space do not count.
+/// Returns whether a value in a file is this name. Letter case and surrounding white space do not
+/// count.
 pub fn is_named(written: &str, value: &str) -> bool {
     written.trim().eq_ignore_ascii_case(value)
 }
@@ -415,7 +422,8 @@ impl<'de> Visitor<'de> for ConfigSeed<'_> {
 }
 
 impl<'de> Deserialize<'de> for Config {
-    /// Reads a map of fields. The entry `preset` selects the other values: `lan` (the default), `wan` or `local`.
+    /// Reads a map of fields. The entry `preset` selects the other values: `lan` (the default),
+    /// `wan` or `local`.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut errors = SettingErrors::default();
         let config = ConfigSeed { path: "", errors: &mut errors }.deserialize(deserializer);

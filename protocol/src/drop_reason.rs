@@ -11,7 +11,8 @@ named_enum! {
         Malformed => "malformed",
         /// A wrong checksum.
         Checksum => "checksum",
-        /// Compressed content that is malformed or too large, or a node that was built without compression.
+        /// Compressed content that is malformed or too large, or a node that was built without
+        /// compression.
         Compression => "compression",
         /// A packet or stream in another wire format.
         WrongFormat => "wrong_format",
@@ -37,7 +38,8 @@ named_enum! {
         UnknownKind => "unknown_kind",
         /// A name that is empty, longer than 255 bytes or not UTF-8.
         BadName => "bad_name",
-        /// An address that no node can have: port 0, an unspecified or multicast IP, or a wrong length.
+        /// An address that no node can have: port 0, an unspecified or multicast IP, or a wrong
+        /// length.
         BadAddress => "bad_address",
         /// Meta above [`Config::max_meta_bytes`](crate::Config::max_meta_bytes).
         MetaTooLarge => "meta_too_large",
@@ -57,7 +59,8 @@ named_enum! {
         StaleNews => "stale_news",
         /// A node or merge that the application rejected.
         NotAdmitted => "not_admitted",
-        /// A peer whose name differs from its certificate's, or whose certificate name no member can have.
+        /// A peer whose name differs from its certificate's, or whose certificate name no member
+        /// can have.
         IdentityMismatch => "identity_mismatch",
         /// An update about a new member, but the member table is full.
         TooManyMembers => "too_many_members",
@@ -71,8 +74,8 @@ named_enum! {
         RelayTarget => "relay_target",
         /// An indirect ping, but this node already relays as many as it may.
         TooManyRelays => "too_many_relays",
-        /// A ping, or an outdated suspicion or record, above the number that this node answers for each packet. The
-        /// outdated ones have a limit for each second as well.
+        /// A ping, or an outdated suspicion or record, above the number that this node answers for
+        /// each packet. The outdated ones have a limit for each second as well.
         TooManyAnswers => "too_many_answers",
         /// A push/pull that was rejected because too many were being served.
         ///
@@ -89,16 +92,18 @@ named_enum! {
         BroadcastQueueFull => "broadcast_queue_full",
         /// A received user message, but too many were waiting for the application.
         MessageQueueFull => "message_queue_full",
-        /// A delta sync step that this node did not ask for, that comes from a non-member, or that arrives while delta
-        /// sync is off.
+        /// A delta sync step that this node did not ask for, that comes from a non-member, or that
+        /// arrives while delta sync is off.
         UnexpectedSync => "unexpected_sync",
         /// A delta sync step above the limit for each second.
         TooManySyncs => "too_many_syncs",
         /// An update or broadcast from a non-member. `docs/WIRE.md` has the rules.
         NotAMember => "not_a_member",
-        /// A packet that has arrived before, or a stream whose opener has not answered the challenge.
+        /// A packet that has arrived before, or a stream whose opener has not answered the
+        /// challenge.
         Replayed => "replayed",
-        /// A packet for another node or for an earlier run of this node. A few are normal after a restart.
+        /// A packet for another node or for an earlier run of this node. A few are normal after a
+        /// restart.
         OtherSession => "other_session",
         /// Received member state above a limit. See
         /// [`Config::max_member_state_bytes`](crate::Config::max_member_state_bytes).

@@ -201,8 +201,8 @@ pub enum ExchangeError {
     Cancelled,
     /// A process runs at the peer's address, but the connection ended before its first answer.
     ///
-    /// The TLS handshake or QUIC's proof of a key has failed, or the peer has reset the stream. The two nodes usually
-    /// differ in their certificates, keys, labels or transports.
+    /// The TLS handshake or QUIC's proof of a key has failed, or the peer has reset the stream. The
+    /// two nodes usually differ in their certificates, keys, labels or transports.
     #[error("exchange with {peer} failed: {message}")]
     Denied {
         /// The peer.
@@ -213,10 +213,11 @@ pub enum ExchangeError {
 }
 
 impl ExchangeError {
-    /// Returns whether a process runs at the peer's address, and it or this node has rejected the other.
+    /// Returns whether a process runs at the peer's address, and it or this node has rejected the
+    /// other.
     ///
-    /// The settings of one of the two must then change. The result is `false` if the peer is unreachable or busy, so
-    /// that a retry may succeed.
+    /// The settings of one of the two must then change. The result is `false` if the peer is
+    /// unreachable or busy, so that a retry may succeed.
     pub fn is_rejection(&self) -> bool {
         match self {
             Self::BadAnswer { .. }
@@ -231,7 +232,8 @@ impl ExchangeError {
         }
     }
 
-    /// Returns whether a host answered at the peer's address, even if it refused. If so, the route works.
+    /// Returns whether a host answered at the peer's address, even if it refused. If so, the route
+    /// works.
     pub fn is_answer(&self) -> bool {
         match self {
             Self::Io { refused, .. } => *refused,
@@ -247,7 +249,8 @@ impl ExchangeError {
         }
     }
 
-    /// Returns the text for the peer whose request is rejected. It does not repeat the peer's own address.
+    /// Returns the text for the peer whose request is rejected. It does not repeat the peer's own
+    /// address.
     pub fn text_for_peer(&self) -> String {
         match self {
             Self::Refused { message, .. }
@@ -259,8 +262,8 @@ impl ExchangeError {
         }
     }
 
-    /// Converts the error for a node whose join is rejected. The reason comes first, so that the node can report
-    /// [`Rejected`](Self::Rejected).
+    /// Converts the error for a node whose join is rejected. The reason comes first, so that the
+    /// node can report [`Rejected`](Self::Rejected).
     pub(crate) fn for_the_joining_node(self) -> Self {
         let (peer, reason, message) = match self {
             Self::Rejected { peer, reason, message } => (peer, reason, message),

@@ -1,28 +1,34 @@
 //! SWIM with the Lifeguard extensions, as a state machine.
 //!
-//! This crate decides which members are alive. It has no sockets, clock, threads or global randomness.
-//! [`Membership`] takes packets, stream contents and the time. It returns packets, stream requests, events and the
-//! time of its next wake-up. So a seed replays a run exactly, and one thread can simulate a thousand nodes.
+//! This crate decides which members are alive. It has no sockets, clock, threads or global
+//! randomness. [`Membership`] takes packets, stream contents and the time. It returns packets,
+//! stream requests, events and the time of its next wake-up. So a seed replays a run exactly, and
+//! one thread can simulate a thousand nodes.
 //!
-//! Applications normally use the `memberlist` crate, which runs this state machine over a transport.
+//! Applications normally use the `memberlist` crate, which runs this state machine over a
+//! transport.
 //!
 //! - [`Membership`]: the state machine, and the order in which to call it.
 //! - [`Config`]: all settings, with presets.
 //! - [`message`]: the messages of the protocol. [`wire`]: their encodings.
 //! - [`Stats`]: all counters, including each drop with its [reason](DropReason).
 //!
-//! Items that this reference hides are shared by the crates of this library. They can change in any release.
+//! Items that this reference hides are shared by the crates of this library. They can change in any
+//! release.
 //!
 //! # Trust
 //!
-//! As in every SWIM implementation, a peer that can send packets is trusted: it may report any state of any member.
-//! The effect of one hostile or broken packet is limited (see [`MAX_INCARNATION_JUMP`]), and a live member can refute
-//! every report about itself. Three attacks remain:
+//! As in every SWIM implementation, a peer that can send packets is trusted: it may report any
+//! state of any member. The effect of one hostile or broken packet is limited (see
+//! [`MAX_INCARNATION_JUMP`]), and a live member can refute every report about itself. Three attacks
+//! remain:
 //!
-//! - A peer that raises a member's incarnation by 2^20 every ten minutes can exhaust the range in ten days. The
-//!   member can then no longer refute.
-//! - A peer that forges a leave message *and* an announcement at another address takes over the member's name.
-//! - A peer that forges member state with a high version hides the owner's changes until the owner restarts.
+//! - A peer that raises a member's incarnation by 2^20 every ten minutes can exhaust the range in
+//!   ten days. The member can then no longer refute.
+//! - A peer that forges a leave message *and* an announcement at another address takes over the
+//!   member's name.
+//! - A peer that forges member state with a high version hides the owner's changes until the owner
+//!   restarts.
 //!
 //! Encryption keeps such peers out.
 

@@ -54,8 +54,8 @@ impl<'de> Deserialize<'de> for NodeState {
 
 /// Writes the fields `name`, `addr`, `state`, `incarnation`, `run_id`, `zone` and `meta`.
 ///
-/// A member cannot be deserialized, since its times belong to this process's clock. Read the fields into a type of your
-/// own.
+/// A member cannot be deserialized, since its times belong to this process's clock. Read the fields
+/// into a type of your own.
 impl Serialize for Member {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut member = serializer.serialize_struct("Member", 7)?;

@@ -62,7 +62,8 @@ impl NodeId {
         out.extend_from_slice(self.0.as_bytes());
     }
 
-    /// Removes a [written](Self::write) name from the front. Returns `None` if there is no valid one.
+    /// Removes a [written](Self::write) name from the front. Returns `None` if there is no valid
+    /// one.
     pub fn read(bytes: &mut &[u8]) -> Option<Self> {
         let (&len, rest) = bytes.split_first()?;
         let (name, rest) = rest.split_at_checked(usize::from(len))?;
@@ -143,8 +144,9 @@ impl fmt::Debug for NodeId {
 
 /// The six version numbers that a node announces.
 ///
-/// The order is: protocol minimum, maximum and current, then the application's ("delegate") minimum, maximum and
-/// current. Go peers may send fewer than six bytes. This node forwards exactly the bytes that it received.
+/// The order is: protocol minimum, maximum and current, then the application's ("delegate")
+/// minimum, maximum and current. Go peers may send fewer than six bytes. This node forwards exactly
+/// the bytes that it received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     bytes: [u8; 6],
@@ -152,7 +154,8 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Creates all six numbers from `(minimum, maximum, current)` of the protocol and of the application.
+    /// Creates all six numbers from `(minimum, maximum, current)` of the protocol and of the
+    /// application.
     pub const fn new(protocol: (u8, u8, u8), application: (u8, u8, u8)) -> Self {
         let (a, b, c) = protocol;
         let (d, e, f) = application;
@@ -212,13 +215,16 @@ pub struct Node {
     pub meta: Bytes,
     /// The supported versions.
     pub versions: Versions,
-    /// Whether the IPv4 address was received in 16 bytes, as a Go node bound to the wildcard address sends it.
+    /// Whether the IPv4 address was received in 16 bytes, as a Go node bound to the wildcard
+    /// address sends it.
     ///
-    /// Go compares addresses byte by byte, so the form must not change when the record is forwarded.
+    /// Go compares addresses byte by byte, so the form must not change when the record is
+    /// forwarded.
     pub wide_ipv4: bool,
     /// Fields that later releases add to the record.
     ///
-    /// Empty for Go nodes and nodes of release 0.1.0, and for records that such a node has forwarded.
+    /// Empty for Go nodes and nodes of release 0.1.0, and for records that such a node has
+    /// forwarded.
     pub extensions: Extensions,
 }
 
@@ -239,10 +245,11 @@ impl Node {
         self.extensions.run_id()
     }
 
-    /// Returns whether the node announces this capability. Check it before you rely on the capability.
+    /// Returns whether the node announces this capability. Check it before you rely on the
+    /// capability.
     ///
-    /// The answer can be `false` for a while although the node has the capability, because a record can lose its
-    /// extensions on the way.
+    /// The answer can be `false` for a while although the node has the capability, because a record
+    /// can lose its extensions on the way.
     pub fn supports(&self, capability: Capability) -> bool {
         self.extensions.has_capability(capability)
     }
@@ -325,8 +332,9 @@ impl fmt::Display for NodeState {
 
 /// The other end of a packet or stream.
 ///
-/// For received data, `name` is the name that the transport has verified with a certificate. For data to send, it is
-/// the member that the data is for, so that the transport can choose a server name.
+/// For received data, `name` is the name that the transport has verified with a certificate. For
+/// data to send, it is the member that the data is for, so that the transport can choose a server
+/// name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Peer {
     /// The peer's address.

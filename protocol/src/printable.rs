@@ -1,14 +1,15 @@
 //! Makes text from peers safe to print.
 //!
-//! Names and reasons from peers can be any UTF-8. Escaped text stays on its line and keeps its order. So a peer can
-//! neither forge a line of a log or an explanation, nor control a terminal, nor reverse the text.
+//! Names and reasons from peers can be any UTF-8. Escaped text stays on its line and keeps its
+//! order. So a peer can neither forge a line of a log or an explanation, nor control a terminal,
+//! nor reverse the text.
 
 use std::fmt::{self, Write};
 
 /// Prints text that a peer has chosen, with misleading characters escaped as in Rust source.
 ///
-/// Misleading characters are control characters (such as newlines and escape sequences), line separators, and marks
-/// that change the direction of writing.
+/// Misleading characters are control characters (such as newlines and escape sequences), line
+/// separators, and marks that change the direction of writing.
 ///
 /// ```
 /// use memberlist_protocol::Shown;

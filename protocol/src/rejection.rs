@@ -9,10 +9,11 @@ named_enum! {
     ///
     /// The error text that the peer sends starts with the name of the reason.
     pub enum Rejection {
-        /// A live member at another address has the name. Choose another name, or stop that process.
+        /// A live member at another address has the name. Choose another name, or stop that
+        /// process.
         NameInUse => "name-in-use",
-        /// The former process with this name or this address may still run. The join retries for a while. If it fails,
-        /// join again later.
+        /// The former process with this name or this address may still run. The join retries for a
+        /// while. If it fails, join again later.
         NameNotFree => "name-not-free",
         /// The node advertises the address of a live member. Set its advertise address.
         AddressInUse => "address-in-use",
@@ -28,8 +29,8 @@ named_enum! {
 }
 
 impl Rejection {
-    /// Splits the error of a peer into the reason and its text. Returns `None` if the error names no reason. Older
-    /// nodes send such errors.
+    /// Splits the error of a peer into the reason and its text. Returns `None` if the error names
+    /// no reason. Older nodes send such errors.
     pub(crate) fn parse(text: &str) -> Option<(Self, &str)> {
         let (word, rest) = text.split_once(": ")?;
         let reason = Self::VARIANTS.iter().find(|reason| reason.as_str() == word)?;

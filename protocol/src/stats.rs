@@ -79,7 +79,8 @@ pub struct Stats {
     pub probes_acked_stream: u64,
     /// Probes without any answer.
     pub probes_failed: u64,
-    /// Probes whose direct ping got no ack within `probe_timeout`, whatever the result of the probe.
+    /// Probes whose direct ping got no ack within `probe_timeout`, whatever the result of the
+    /// probe.
     pub probes_unanswered_direct: u64,
     /// Probes that asked relays, and got no packet in answer from a relay or the member.
     pub probes_unanswered_indirect: u64,
@@ -99,9 +100,11 @@ pub struct Stats {
     pub suspicions_degraded: u64,
     /// Inquiries whether a member's process has exited, after a stream to the member was closed.
     pub crash_inquiries: u64,
-    /// Connection attempts of such inquiries that the member's port refused. Attempts for other members count too.
+    /// Connection attempts of such inquiries that the member's port refused. Attempts for other
+    /// members count too.
     pub crash_dials_refused: u64,
-    /// Inquiries that ended without a death, because the member was alive or the evidence was not sufficient.
+    /// Inquiries that ended without a death, because the member was alive or the evidence was not
+    /// sufficient.
     pub crash_inquiries_ended: u64,
     /// Deaths that this node declared after an inquiry.
     pub crashes_declared: u64,
@@ -109,8 +112,8 @@ pub struct Stats {
     pub alives_accepted: u64,
     /// Deaths and leave messages that changed the member table. Go: `msg.dead`.
     pub deads_accepted: u64,
-    /// Deaths that changed the member table, whatever their cause and whichever member declared them. Leave messages
-    /// do not count.
+    /// Deaths that changed the member table, whatever their cause and whichever member declared
+    /// them. Leave messages do not count.
     pub members_lost: u64,
     /// Updates about this node that it refuted.
     pub refutations: u64,
@@ -124,8 +127,8 @@ pub struct Stats {
     pub push_pulls_failed: u64,
     /// State exchanges that other nodes started.
     pub push_pulls_served: u64,
-    /// Started exchanges of the application's state alone. An exchange also counts if it ends at once, because this
-    /// node has no such state.
+    /// Started exchanges of the application's state alone. An exchange also counts if it ends at
+    /// once, because this node has no such state.
     pub user_state_exchanges: u64,
     /// Exchanges of the application's state that failed at any point.
     pub user_state_exchanges_failed: u64,
@@ -137,13 +140,15 @@ pub struct Stats {
     pub reconnects: u64,
     /// Failed members that answered and exchanged their state.
     pub reconnects_succeeded: u64,
-    /// Repeated copies of user broadcasts. Members receive most broadcasts more than once, so a high number is normal.
+    /// Repeated copies of user broadcasts. Members receive most broadcasts more than once, so a
+    /// high number is normal.
     pub broadcasts_repeated: u64,
     /// Received view digests that equal this node's.
     pub views_equal: u64,
     /// Received view digests that differ from this node's.
     pub views_different: u64,
-    /// Ignored view digests. The sender is not a known member with that name and address, or it is this node.
+    /// Ignored view digests. The sender is not a known member with that name and address, or it is
+    /// this node.
     pub views_of_strangers: u64,
     /// Started delta syncs.
     pub syncs: u64,

@@ -4,7 +4,8 @@ use crate::check::Violation;
 use crate::run::{Options, run};
 use crate::scenario::Scenario;
 
-/// Drops steps until the violation needs each remaining one. Returns the rest, with its own form of the violation.
+/// Drops steps until the violation needs each remaining one. Returns the rest, with its own form of
+/// the violation.
 ///
 /// Most steps are not needed, so the first attempts drop half of them at once.
 pub(crate) fn shrink(mut scenario: Scenario, mut violation: Violation) -> (Scenario, Violation) {
@@ -24,7 +25,8 @@ pub(crate) fn shrink(mut scenario: Scenario, mut violation: Violation) -> (Scena
                 None => position += count,
             }
         }
-        // The removal of one step can make an earlier one unnecessary, so the last pass is repeated.
+        // The removal of one step can make an earlier one unnecessary, so the last pass is
+        // repeated.
         if count > 1 || scenario.steps.len() == before {
             count /= 2;
         }

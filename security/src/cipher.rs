@@ -1,14 +1,15 @@
 //! Encrypts and decrypts messages in place: `version u8 | nonce 12 | ciphertext | tag 16`.
 //!
-//! The format is that of Go memberlist, with AES in Galois/counter mode. The associated data is authenticated and not
-//! sent. It is a packet's label, or a frame's header and label.
+//! The format is that of Go memberlist, with AES in Galois/counter mode. The associated data is
+//! authenticated and not sent. It is a packet's label, or a frame's header and label.
 //!
-//! Version 1 encrypts the content unchanged. Version 0 first pads it to a multiple of 16 bytes with PKCS#7: 1 to 16
-//! bytes that each contain the length of the padding.
+//! Version 1 encrypts the content unchanged. Version 0 first pads it to a multiple of 16 bytes with
+//! PKCS#7: 1 to 16 bytes that each contain the length of the padding.
 //!
-//! **The version byte is not authenticated**, which is a flaw of the format. An attacker can change a captured
-//! version 1 message to version 0. The tag is still valid, and the last bytes of the content count as padding. In Go,
-//! this truncates the content or ends the process. Two rules of this module limit the flaw:
+//! **The version byte is not authenticated**, which is a flaw of the format. An attacker can change
+//! a captured version 1 message to version 0. The tag is still valid, and the last bytes of the
+//! content count as padding. In Go, this truncates the content or ends the process. Two rules of
+//! this module limit the flaw:
 //! - Version 0 is opened only if the caller accepts it.
 //! - Padding must be complete and uniform, and fill whole blocks. Otherwise the message is refused.
 //!
@@ -32,8 +33,8 @@ const BLOCK: usize = 16;
 /// The format of a sealed message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Version {
-    /// The content is padded. Only Go peers of protocol version 1 need this version, since they support no other. See
-    /// the crate's documentation for the risk.
+    /// The content is padded. Only Go peers of protocol version 1 need this version, since they
+    /// support no other. See the crate's documentation for the risk.
     V0,
     /// The content is not padded.
     #[default]
@@ -76,8 +77,8 @@ impl Version {
 pub struct Sealed {
     /// The start of the sealed message in the buffer. The message ends at the buffer's end.
     pub begin: usize,
-    /// The key that has now sealed [`NONCE_WARNING`](crate::NONCE_WARNING) messages in this process, so that it should
-    /// be replaced. This is reported once for each key.
+    /// The key that has now sealed [`NONCE_WARNING`](crate::NONCE_WARNING) messages in this
+    /// process, so that it should be replaced. This is reported once for each key.
     pub nonce_warning: Option<Fingerprint>,
 }
 
@@ -108,8 +109,8 @@ pub enum SealError {
     Randomness(#[from] RandomnessError),
 }
 
-/// The reason why a message was not opened. Either the data is invalid, or keys or labels differ. The buffer is
-/// unchanged.
+/// The reason why a message was not opened. Either the data is invalid, or keys or labels differ.
+/// The buffer is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -127,28 +128,31 @@ pub enum OpenError {
     /// The message has version 0, which this node does not accept.
     #[error("encryption version 0 is not accepted")]
     Version0Refused,
-    /// No installed key opens the message. The peer uses another key or label, or the message was changed.
+    /// No installed key opens the message. The peer uses another key or label, or the message was
+    /// changed.
     #[error(
         "no installed key opens the message; the peer has another key or label, or the message was changed"
     )]
     NoKeyFits,
     /// A version 0 message is authentic, but its padding is invalid.
     ///
-    /// The peer violates the format, or an attacker has changed the version of a version 1 message. Do not tell the
-    /// peer more than for [`NoKeyFits`](Self::NoKeyFits), since the difference reveals something about the content.
+    /// The peer violates the format, or an attacker has changed the version of a version 1 message.
+    /// Do not tell the peer more than for [`NoKeyFits`](Self::NoKeyFits), since the difference
+    /// reveals something about the content.
     #[error("invalid padding in a version 0 message")]
     BadPadding,
 }
 
 /// Seals the content of `buffer` from `start` on in place, with the primary key.
 ///
-/// The [`HEAD`] bytes before `start` are overwritten. Padding and tag are appended. A reused buffer grows only once,
-/// since existing capacity is used.
+/// The [`HEAD`] bytes before `start` are overwritten. Padding and tag are appended. A reused buffer
+/// grows only once, since existing capacity is used.
 ///
 /// `aad` is the label's bytes for a packet. For frames, use [`seal_frame`](crate::seal_frame).
 ///
 /// # Errors
-/// - [`SealError::NoRoom`] if there are fewer than [`HEAD`] bytes before `start`, or `start` is outside the buffer.
+/// - [`SealError::NoRoom`] if there are fewer than [`HEAD`] bytes before `start`, or `start` is
+///   outside the buffer.
 /// - [`SealError::Randomness`] if the operating system returns no random numbers.
 pub fn seal(
     keyring: &Keyring,
@@ -199,14 +203,15 @@ pub(crate) fn seal_checked(
 
 /// Opens a sealed message in place, and returns its content, which may be empty.
 ///
-/// All keys are tried, the primary first. `aad` must equal the associated data at sealing: the label's bytes for a
-/// packet. For frames, use [`open_frame`](crate::open_frame).
+/// All keys are tried, the primary first. `aad` must equal the associated data at sealing: the
+/// label's bytes for a packet. For frames, use [`open_frame`](crate::open_frame).
 ///
-/// Set `accept_v0` only if there are Go peers of protocol version 1. With it, an attacker can truncate captured
-/// messages; see the crate's documentation.
+/// Set `accept_v0` only if there are Go peers of protocol version 1. With it, an attacker can
+/// truncate captured messages; see the crate's documentation.
 ///
 /// # Errors
-/// See [`OpenError`]. After an error, `message` is unchanged. The caller can try other keys, or read it as plaintext.
+/// See [`OpenError`]. After an error, `message` is unchanged. The caller can try other keys, or
+/// read it as plaintext.
 pub fn open<'m>(
     keyring: &Keyring,
     aad: &[u8],
@@ -491,7 +496,8 @@ mod tests {
             with_end(32, &[1, 2]),
             with_end(32, &[3, 2, 3]),
             with_end(32, &[2, 3, 3]),
-            // The content does not consist of whole blocks, so no implementation of version 0 creates it.
+            // The content does not consist of whole blocks, so no implementation of version 0
+            // creates it.
             with_end(17, &[1]),
             with_end(31, &[15; 15]),
         ];

@@ -1,7 +1,7 @@
 //! Replaces files so that a crash leaves either the old or the new content.
 //!
-//! The content goes to a temporary file in the same directory, which is synced and then renamed. The crates of this
-//! workspace share the module. It is not a stable API.
+//! The content goes to a temporary file in the same directory, which is synced and then renamed.
+//! The crates of this workspace share the module. It is not a stable API.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -38,13 +38,16 @@ impl Access {
     }
 }
 
-/// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is replaced too: see [`target`].
+/// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is
+/// replaced too: see [`target`].
 ///
-/// A replaced file keeps its owner, and a group with rights of its own, as far as this process may set them.
+/// A replaced file keeps its owner, and a group with rights of its own, as far as this process may
+/// set them.
 ///
 /// On Windows, this function blocks for up to a second while another program holds the old file.
 ///
-/// If only the directory cannot be synced, for example because it is not readable, this function logs a warning.
+/// If only the directory cannot be synced, for example because it is not readable, this function
+/// logs a warning.
 ///
 /// # Errors
 /// Fails if the file cannot be written. The old file is then unchanged.
@@ -72,9 +75,11 @@ fn replace_with(
     Ok(())
 }
 
-/// Gives a new file the owner of the file at `path`. So a service can still read a key that root has renewed.
+/// Gives a new file the owner of the file at `path`. So a service can still read a key that root
+/// has renewed.
 ///
-/// A service's filter of system calls may kill the process at `fchown`, so this function avoids each needless call.
+/// A service's filter of system calls may kill the process at `fchown`, so this function avoids
+/// each needless call.
 #[cfg(unix)]
 fn keep_owner(file: &File, path: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, fchown};
@@ -132,7 +137,8 @@ pub fn target(path: &Path) -> PathBuf {
     path
 }
 
-/// Removes the temporary files that killed processes have left beside `path`, and returns their number.
+/// Removes the temporary files that killed processes have left beside `path`, and returns their
+/// number.
 ///
 /// # Errors
 /// Fails if the directory cannot be read, or a file cannot be removed.
@@ -237,7 +243,8 @@ impl Drop for Temporary {
     }
 }
 
-/// Returns whether a rename may have failed because another program, such as a virus scanner, has a file open.
+/// Returns whether a rename may have failed because another program, such as a virus scanner, has a
+/// file open.
 fn may_be_held(path: &Path, error: &io::Error) -> bool {
     const ERROR_ACCESS_DENIED: i32 = 5;
     const ERROR_SHARING_VIOLATION: i32 = 32;

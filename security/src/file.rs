@@ -1,7 +1,8 @@
-//! The keyring file: a JSON array of keys in base64, the primary first. Serf and Consul use the same format.
+//! The keyring file: a JSON array of keys in base64, the primary first. Serf and Consul use the
+//! same format.
 //!
-//! After a crash, the file has either its old or its new content. Other users can never read it. Errors give the
-//! position of a problem and never quote the file.
+//! After a crash, the file has either its old or its new content. Other users can never read it.
+//! Errors give the position of a problem and never quote the file.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -116,8 +117,9 @@ fn advice(error: &io::Error) -> &'static str {
 pub struct KeyringFile {
     /// The keys, the primary first. There is at least one.
     pub keys: Vec<SecretKey>,
-    /// Whether other users can read or write the file, which deserves a warning. The mode 0440, which Kubernetes gives to
-    /// secrets, does not count. Always `false` on systems without Unix permissions.
+    /// Whether other users can read or write the file, which deserves a warning. The mode 0440,
+    /// which Kubernetes gives to secrets, does not count. Always `false` on systems without Unix
+    /// permissions.
     pub open_to_others: bool,
 }
 
@@ -158,12 +160,12 @@ impl KeyringFile {
     ///
     /// - On Unix, only the owner can read the new file.
     /// - A symbolic link at `path` stays, and its [target](Self::target) is replaced.
-    /// - If the directory cannot be synced, for example because it is not readable, the file is saved and a warning is
-    ///   logged. After a crash of the system, the old file may then be back.
+    /// - If the directory cannot be synced, for example because it is not readable, the file is
+    ///   saved and a warning is logged. After a crash of the system, the old file may then be back.
     ///
     /// # Errors
-    /// Returns [`KeyringFileError::Empty`] if there are no keys, and [`KeyringFileError::Unwritable`] if the file
-    /// cannot be written.
+    /// Returns [`KeyringFileError::Empty`] if there are no keys, and
+    /// [`KeyringFileError::Unwritable`] if the file cannot be written.
     pub fn save(path: impl AsRef<Path>, keys: &[SecretKey]) -> Result<(), KeyringFileError> {
         let path = path.as_ref();
         if keys.is_empty() {
@@ -181,9 +183,11 @@ impl KeyringFile {
         durable::target(path.as_ref())
     }
 
-    /// Removes temporary files that killed processes have left during [`save`](Self::save), and returns their number.
+    /// Removes temporary files that killed processes have left during [`save`](Self::save), and
+    /// returns their number.
     ///
-    /// Only files with the name pattern of temporary files are removed, and only if they are older than a minute.
+    /// Only files with the name pattern of temporary files are removed, and only if they are older
+    /// than a minute.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or a file cannot be removed.

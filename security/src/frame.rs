@@ -1,8 +1,8 @@
 //! Encrypted frames on streams: `0a | length u32 big-endian | sealed message`.
 //!
-//! The length is that of the sealed message. Header and label are associated data. So a frame with a changed length,
-//! or from another cluster, is refused. Only the dialling side sends its label's header on a stream, but the label is
-//! associated data in both directions.
+//! The length is that of the sealed message. Header and label are associated data. So a frame with
+//! a changed length, or from another cluster, is refused. Only the dialling side sends its label's
+//! header on a stream, but the label is associated data in both directions.
 
 use crate::cipher::{HEAD, OpenError, SealError, Sealed, V0_MAX_OVERHEAD, Version};
 use crate::cipher::{check_room, open_with_fingerprint, seal_checked};
@@ -21,8 +21,8 @@ pub const FRAME_HEAD: usize = FRAME_HEADER + HEAD;
 pub const FRAME_MAX_OVERHEAD: usize = FRAME_HEADER + V0_MAX_OVERHEAD;
 /// The default limit for received frames, in bytes without the header: 20 MiB, as in Go memberlist.
 ///
-/// If lower, states of large clusters may be refused. If higher, a peer outside the cluster can make a node use more
-/// memory.
+/// If lower, states of large clusters may be refused. If higher, a peer outside the cluster can
+/// make a node use more memory.
 pub const DEFAULT_MAX_FRAME_BYTES: usize = 20 * 1024 * 1024;
 
 /// The reason why a frame was not opened. Either the data is invalid, or keys or labels differ.
@@ -65,8 +65,8 @@ pub struct FrameHeader {
 impl FrameHeader {
     /// Parses the header from the first bytes of a frame. Returns `None` if more bytes are needed.
     ///
-    /// Type and length are checked before the message arrives, so the caller need not reserve memory for refused
-    /// frames.
+    /// Type and length are checked before the message arrives, so the caller need not reserve
+    /// memory for refused frames.
     ///
     /// # Errors
     /// Returns [`FrameError::NotEncrypted`] or [`FrameError::TooLarge`].
@@ -105,13 +105,15 @@ impl FrameHeader {
     }
 }
 
-/// The place of a frame, which is authenticated. So a frame opens on its own stream and in its own direction only.
+/// The place of a frame, which is authenticated. So a frame opens on its own stream and in its own
+/// direction only.
 ///
-/// The nonce of the first frame identifies the stream. The side that opened the stream has drawn it at random. So
-/// that side accepts no answers from earlier streams.
+/// The nonce of the first frame identifies the stream. The side that opened the stream has drawn it
+/// at random. So that side accepts no answers from earlier streams.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FramePlace {
-    /// The first frame of a stream. For compatibility with Go memberlist, all frames use this place.
+    /// The first frame of a stream. For compatibility with Go memberlist, all frames use this
+    /// place.
     #[default]
     First,
     /// A later frame from the side that opened the stream with this nonce.
@@ -170,15 +172,15 @@ impl FrameAad {
 
 /// Seals the content of `buffer` from `start` on as a frame, in place.
 ///
-/// `with` selects the key, so that a peer can read the answer to a request that it sealed with an older key. Without
-/// it, or if that key is not installed any more, the primary key is used.
+/// `with` selects the key, so that a peer can read the answer to a request that it sealed with an
+/// older key. Without it, or if that key is not installed any more, the primary key is used.
 ///
-/// The [`FRAME_HEAD`] bytes before `start` are overwritten. Padding and tag are appended. The caller checks the frame
-/// limit of the receiver.
+/// The [`FRAME_HEAD`] bytes before `start` are overwritten. Padding and tag are appended. The
+/// caller checks the frame limit of the receiver.
 ///
 /// # Errors
-/// - [`SealError::NoRoom`] if there are fewer than [`FRAME_HEAD`] bytes before `start`, or `start` is outside the
-///   buffer.
+/// - [`SealError::NoRoom`] if there are fewer than [`FRAME_HEAD`] bytes before `start`, or `start`
+///   is outside the buffer.
 /// - [`SealError::TooLarge`] from 4 GiB on.
 /// - [`SealError::Randomness`] if the operating system returns no random numbers.
 pub fn seal_frame(
@@ -231,7 +233,8 @@ pub(crate) fn seal_frame_checked(
     Ok(Sealed { begin, ..sealed })
 }
 
-/// Opens the sealed message of a frame in place. Returns its content, which may be empty, and the key that opened it.
+/// Opens the sealed message of a frame in place. Returns its content, which may be empty, and the
+/// key that opened it.
 ///
 /// `message` is everything after the header. For `accept_v0`, see [`open`](crate::open).
 ///

@@ -1,8 +1,8 @@
 //! A secret key and its fingerprint.
 //!
-//! A key has 16, 24 or 32 bytes, which selects AES-128, AES-192 or AES-256, as in Go memberlist. This module never
-//! prints key material. Errors do not quote their input, and logs, listings and commands name a key by its
-//! [`Fingerprint`].
+//! A key has 16, 24 or 32 bytes, which selects AES-128, AES-192 or AES-256, as in Go memberlist.
+//! This module never prints key material. Errors do not quote their input, and logs, listings and
+//! commands name a key by its [`Fingerprint`].
 
 use std::fmt;
 use std::hint::black_box;
@@ -88,11 +88,11 @@ impl KeySize {
 
 /// A key that the members of a cluster share.
 ///
-/// Its bytes are erased when it is dropped, compared in constant time, and never printed. `Debug` shows the
-/// fingerprint and the size.
+/// Its bytes are erased when it is dropped, compared in constant time, and never printed. `Debug`
+/// shows the fingerprint and the size.
 ///
-/// The bytes are on the heap, so moving a key leaves no copy behind. Each clone has its own copy, which is erased
-/// too.
+/// The bytes are on the heap, so moving a key leaves no copy behind. Each clone has its own copy,
+/// which is erased too.
 #[derive(Clone)]
 pub struct SecretKey {
     bytes: Box<[u8]>,
@@ -125,9 +125,9 @@ impl SecretKey {
 
     /// Parses a key in base64, as `serf keygen` and `consul keygen` print it.
     ///
-    /// The alphabet may be the standard or the URL-safe one, and the padding is optional. Surrounding white space is
-    /// ignored. A string of 32 hexadecimal digits is also valid base64, for a key of 24 bytes: see
-    /// [`looks_like_hex`](Self::looks_like_hex).
+    /// The alphabet may be the standard or the URL-safe one, and the padding is optional.
+    /// Surrounding white space is ignored. A string of 32 hexadecimal digits is also valid base64,
+    /// for a key of 24 bytes: see [`looks_like_hex`](Self::looks_like_hex).
     ///
     /// # Errors
     /// Fails if the text is not base64, or does not encode 16, 24 or 32 bytes.
@@ -190,10 +190,11 @@ impl SecretKey {
         text
     }
 
-    /// Returns whether the key's base64 consists of hexadecimal digits, which practically never happens by chance.
+    /// Returns whether the key's base64 consists of hexadecimal digits, which practically never
+    /// happens by chance.
     ///
-    /// The author of such a key probably meant 16 bytes in hexadecimal. A program that reads the string that way has another
-    /// key.
+    /// The author of such a key probably meant 16 bytes in hexadecimal. A program that reads the
+    /// string that way has another key.
     pub fn looks_like_hex(&self) -> bool {
         self.to_base64().bytes().all(|byte| byte.is_ascii_hexdigit())
     }
@@ -210,8 +211,8 @@ impl SecretKey {
 
     /// Returns the public name of the key.
     ///
-    /// It does not help an attacker to find a generated key. If the key was derived from a weak passphrase, an
-    /// attacker can check guesses against it.
+    /// It does not help an attacker to find a generated key. If the key was derived from a weak
+    /// passphrase, an attacker can check guesses against it.
     pub fn fingerprint(&self) -> Fingerprint {
         let hash = Sha256::new().chain_update(FINGERPRINT_DOMAIN).chain_update(&self.bytes);
         let hash = hash.finalize();
@@ -269,8 +270,8 @@ pub struct FingerprintParseError;
 
 /// The public name of a key, written as 16 hexadecimal digits.
 ///
-/// It is the first 8 bytes of the SHA-256 hash of `"memberlist key fingerprint v1\0"` and the key. A key has the same
-/// fingerprint on every node.
+/// It is the first 8 bytes of the SHA-256 hash of `"memberlist key fingerprint v1\0"` and the key.
+/// A key has the same fingerprint on every node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint([u8; 8]);
 

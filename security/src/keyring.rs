@@ -1,16 +1,16 @@
 //! The installed keys. The primary key seals, and all keys open.
 //!
-//! **Rotation** without an interruption takes three steps: install the new key, activate it, and remove the old one.
-//! Each step must be finished on all members before the next one starts. Then members can always open each other's
-//! messages, whichever key is their primary.
+//! **Rotation** without an interruption takes three steps: install the new key, activate it, and
+//! remove the old one. Each step must be finished on all members before the next one starts. Then
+//! members can always open each other's messages, whichever key is their primary.
 //!
-//! **Removal** takes two steps, since a program that rotates the keys of many members cannot see all of them at the
-//! same time. The first step is [`retire`](Keyring::retire): a retired key still opens messages, and cannot become
-//! the primary. Each installation and retirement gives the key a new revision. A later step can require a revision,
-//! to exclude changes since the key was listed.
+//! **Removal** takes two steps, since a program that rotates the keys of many members cannot see
+//! all of them at the same time. The first step is [`retire`](Keyring::retire): a retired key still
+//! opens messages, and cannot become the primary. Each installation and retirement gives the key a
+//! new revision. A later step can require a revision, to exclude changes since the key was listed.
 //!
-//! There is always exactly one primary key. Each message uses one immutable snapshot of the keyring. So a message
-//! never sees half of a change, and changes do not delay messages.
+//! There is always exactly one primary key. Each message uses one immutable snapshot of the
+//! keyring. So a message never sees half of a change, and changes do not delay messages.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -24,17 +24,20 @@ use crate::key::{Fingerprint, KeySize, SecretKey};
 
 /// The maximum of keys in a keyring. Two or three are usual.
 ///
-/// A message that no key opens costs one attempt for each key. So this also limits the work that a packet from
-/// outside the cluster can cause.
+/// A message that no key opens costs one attempt for each key. So this also limits the work that a
+/// packet from outside the cluster can cause.
 pub const MAX_KEYS: usize = 64;
 
-/// The number of messages sealed under one key by this process after which the caller gets a warning.
+/// The number of messages sealed under one key by this process after which the caller gets a
+/// warning.
 ///
-/// With random nonces of 96 bits, a key is safe for 2^32 messages. Above that, the probability that two messages
-/// share a nonce exceeds 2^-32. Two such messages reveal their contents and allow forgeries.
+/// With random nonces of 96 bits, a key is safe for 2^32 messages. Above that, the probability that
+/// two messages share a nonce exceeds 2^-32. Two such messages reveal their contents and allow
+/// forgeries.
 ///
-/// The limit applies to all members together, and this crate counts only the messages of one process. A node of
-/// `memberlist` estimates the count of its whole cluster, and warns when that reaches this number.
+/// The limit applies to all members together, and this crate counts only the messages of one
+/// process. A node of `memberlist` estimates the count of its whole cluster, and warns when that
+/// reaches this number.
 pub const NONCE_WARNING: u64 = 1 << 31;
 
 /// The reason why a keyring was not changed.
@@ -71,10 +74,11 @@ pub struct KeyInfo {
     pub size: KeySize,
     /// Whether this is the primary key, which seals.
     pub primary: bool,
-    /// Whether the key is about to be removed. A retired key opens messages, and cannot become the primary.
+    /// Whether the key is about to be removed. A retired key opens messages, and cannot become the
+    /// primary.
     pub retired: bool,
-    /// A number that changes whenever the key is installed or retired, and at every start of the process. The higher of
-    /// two revisions in one keyring belongs to the later change.
+    /// A number that changes whenever the key is installed or retired, and at every start of the
+    /// process. The higher of two revisions in one keyring belongs to the later change.
     pub revision: u64,
     /// The number of messages that this process has sealed with the key since it was installed.
     ///
@@ -106,7 +110,8 @@ impl Entry {
         })
     }
 
-    /// Counts a message before it is sealed. Returns the fingerprint once, when the count reaches [`NONCE_WARNING`].
+    /// Counts a message before it is sealed. Returns the fingerprint once, when the count reaches
+    /// [`NONCE_WARNING`].
     pub(crate) fn count_sealed(&self) -> Option<Fingerprint> {
         let before = self.sealed.fetch_add(1, Ordering::Relaxed);
         (before + 1 == NONCE_WARNING).then_some(self.fingerprint)
@@ -161,7 +166,8 @@ impl InstalledKey {
 pub(crate) struct Ring {
     primary: InstalledKey,
     others: Vec<InstalledKey>,
-    /// The last assigned revision. The first one is random, so that revisions from before a restart match nothing.
+    /// The last assigned revision. The first one is random, so that revisions from before a restart
+    /// match nothing.
     revision: u64,
 }
 
@@ -297,8 +303,8 @@ struct Shared {
 
 /// The keys of a node. The primary key seals. All keys can open, and the primary is tried first.
 ///
-/// Clones are cheap and share the same keys. All methods can be called from any thread. Changes and messages do not
-/// wait for each other.
+/// Clones are cheap and share the same keys. All methods can be called from any thread. Changes and
+/// messages do not wait for each other.
 ///
 /// The memory of a removed key is erased when the last message that uses it is finished.
 #[derive(Clone)]
@@ -312,7 +318,8 @@ impl Keyring {
         Self::of(Ring::new(Entry::new(primary)))
     }
 
-    /// Creates a keyring with several keys, in the order of [`keys`](Self::keys). Duplicates are ignored.
+    /// Creates a keyring with several keys, in the order of [`keys`](Self::keys). Duplicates are
+    /// ignored.
     ///
     /// # Errors
     /// Returns [`KeyringError::Full`] if there are more than [`MAX_KEYS`].
@@ -343,7 +350,8 @@ impl Keyring {
 
     /// Returns a keyring with the same keys that ignores later changes of this one.
     ///
-    /// An exchange that started with these keys can finish with them. Both keyrings share the counts of each key.
+    /// An exchange that started with these keys can finish with them. Both keyrings share the
+    /// counts of each key.
     pub fn frozen(&self) -> Self {
         let shared = Shared {
             ring: ArcSwap::new(self.shared.ring.load_full()),
@@ -353,7 +361,8 @@ impl Keyring {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Assigns the keyring to the cluster with this label. Returns `false` if it belongs to another one.
+    /// Assigns the keyring to the cluster with this label. Returns `false` if it belongs to another
+    /// one.
     #[doc(hidden)]
     pub fn claim(&self, label: &[u8]) -> bool {
         self.shared.label.get_or_init(|| label.to_vec()) == label
@@ -374,7 +383,8 @@ impl Keyring {
 
     /// Adds a key as the last one. From now on it opens messages.
     ///
-    /// Returns `false` if the key is installed already. In that case it is no longer [retired](Self::retire).
+    /// Returns `false` if the key is installed already. In that case it is no longer
+    /// [retired](Self::retire).
     ///
     /// # Errors
     /// Returns [`KeyringError::Full`] if there are [`MAX_KEYS`] already.
@@ -409,8 +419,8 @@ impl Keyring {
 
     /// Retires a key, which is the first step of its removal.
     ///
-    /// The key still opens messages, and cannot be activated until it is installed again. Retiring it again changes
-    /// nothing. The keyring file does not store this state.
+    /// The key still opens messages, and cannot be activated until it is installed again. Retiring
+    /// it again changes nothing. The keyring file does not store this state.
     ///
     /// # Errors
     /// - [`KeyringError::IsPrimary`] for the primary key.
@@ -452,7 +462,8 @@ impl Keyring {
         self.snapshot().find(fingerprint).is_some()
     }
 
-    /// Returns copies of the keys themselves, the primary first. The keyring file and other members need them.
+    /// Returns copies of the keys themselves, the primary first. The keyring file and other members
+    /// need them.
     pub fn keys(&self) -> Vec<SecretKey> {
         self.snapshot().entries().map(|entry| entry.key.clone()).collect()
     }

@@ -1,11 +1,11 @@
 //! Labels keep clusters on the same network apart.
 //!
-//! A label is the outermost header, `f4 | len u8 | label`. It precedes every packet, and the start of a dialled
-//! stream.
+//! A label is the outermost header, `f4 | len u8 | label`. It precedes every packet, and the start
+//! of a dialled stream.
 //!
-//! A label prevents mistakes, and is not secret, since it is sent in plaintext. With encryption it is authenticated
-//! as associated data. The rules are those of Go memberlist with one exception: a second header is refused at once,
-//! and not later as an unknown message.
+//! A label prevents mistakes, and is not secret, since it is sent in plaintext. With encryption it
+//! is authenticated as associated data. The rules are those of Go memberlist with one exception: a
+//! second header is refused at once, and not later as an unknown message.
 
 use std::fmt;
 use std::str::FromStr;
@@ -30,8 +30,8 @@ pub struct LabelTooLong {
     pub len: usize,
 }
 
-/// The reason why a packet or stream does not belong to this cluster. Either the data is invalid, or the settings
-/// differ.
+/// The reason why a packet or stream does not belong to this cluster. Either the data is invalid,
+/// or the settings differ.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabelError {
@@ -143,7 +143,8 @@ impl Label {
         if self.is_empty() { 0 } else { PREFIX + self.as_bytes().len() }
     }
 
-    /// Writes the header to the start of `out`, and returns its length. The empty label writes nothing.
+    /// Writes the header to the start of `out`, and returns its length. The empty label writes
+    /// nothing.
     ///
     /// # Panics
     /// Panics if `out` is shorter than [`header_len`](Self::header_len).
@@ -169,8 +170,8 @@ impl Label {
 
     /// Checks that a packet belongs to this cluster, and returns the part after the header.
     ///
-    /// Set `skip_inbound_check` if the transport removes the header itself. Every packet then counts as one of this
-    /// cluster, and a header is refused.
+    /// Set `skip_inbound_check` if the transport removes the header itself. Every packet then
+    /// counts as one of this cluster, and a header is refused.
     ///
     /// # Errors
     /// See [`LabelError`].
@@ -272,20 +273,20 @@ pub enum LabelStep {
     NeedMore,
     /// The header is complete, or there is none.
     Done {
-        /// The number of bytes in the last call that belong to the header. The next reader of the stream gets the
-        /// rest.
+        /// The number of bytes in the last call that belong to the header. The next reader of the
+        /// stream gets the rest.
         consumed: usize,
     },
 }
 
 /// Reads the label at the start of a stream, which may arrive in pieces.
 ///
-/// Pass received bytes to [`push`](Self::push) until it is done, and then call [`check`](Self::check). If the stream
-/// ends earlier, call [`finish`](Self::finish). A peer that connects and closes at once has sent no label, which is
-/// not an error.
+/// Pass received bytes to [`push`](Self::push) until it is done, and then call
+/// [`check`](Self::check). If the stream ends earlier, call [`finish`](Self::finish). A peer that
+/// connects and closes at once has sent no label, which is not an error.
 ///
-/// The reader consumes only the header. It inspects the next byte to detect a second header. Every dialling side
-/// sends at least one byte there.
+/// The reader consumes only the header. It inspects the next byte to detect a second header. Every
+/// dialling side sends at least one byte there.
 #[derive(Clone, Debug)]
 pub struct LabelReader {
     header: [u8; MAX_HEADER],
@@ -353,7 +354,8 @@ impl LabelReader {
     /// Ends the header. Call this if the stream ends before the header is done.
     ///
     /// # Errors
-    /// Returns [`LabelError::Truncated`] in the middle of a header, or the error of [`push`](Self::push).
+    /// Returns [`LabelError::Truncated`] in the middle of a header, or the error of
+    /// [`push`](Self::push).
     pub fn finish(&mut self) -> Result<(), LabelError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -363,7 +365,8 @@ impl LabelReader {
         Ok(())
     }
 
-    /// Returns the received label, which is empty without a header. Returns `None` if the header is incomplete.
+    /// Returns the received label, which is empty without a header. Returns `None` if the header is
+    /// incomplete.
     pub fn received(&self) -> Option<&[u8]> {
         self.done.then(|| label_in(self.taken()))
     }

@@ -1,16 +1,18 @@
 //! Keys, encryption and labels of a cluster: the outer layers of packets and streams.
 //!
-//! This crate works on bytes and keys. It uses no sockets and does not depend on the protocol's messages.
+//! This crate works on bytes and keys. It uses no sockets and does not depend on the protocol's
+//! messages.
 //!
-//! - [`SecretKey`] is a key, and [`Fingerprint`] its public name. [`Keyring`] has the installed keys, and
-//!   [`KeyringFile`] stores them.
-//! - [`seal`] and [`open`] encrypt and decrypt packets. [`seal_frame`], [`FrameHeader`] and [`open_frame`] do the
-//!   same for streams.
+//! - [`SecretKey`] is a key, and [`Fingerprint`] its public name. [`Keyring`] has the installed
+//!   keys, and [`KeyringFile`] stores them.
+//! - [`seal`] and [`open`] encrypt and decrypt packets. [`seal_frame`], [`FrameHeader`] and
+//!   [`open_frame`] do the same for streams.
 //! - [`Label`] and [`LabelReader`] mark packets and streams with the name of their cluster.
 //!
-//! Labels, packets, the keyring file and frames with [`FramePlace::First`] are compatible with HashiCorp's Go
-//! memberlist. Frames with another place are not, since the place is authenticated. `memberlist` uses them for all
-//! frames of a stream except the first one of the side that opened it.
+//! Labels, packets, the keyring file and frames with [`FramePlace::First`] are compatible with
+//! HashiCorp's Go memberlist. Frames with another place are not, since the place is authenticated.
+//! `memberlist` uses them for all frames of a stream except the first one of the side that opened
+//! it.
 //!
 //! # Bytes
 //!
@@ -20,34 +22,39 @@
 //! message  version u8 | nonce 12 | ciphertext | tag 16
 //! ```
 //!
-//! The cipher is AES in Galois/counter mode. The length of the key selects AES-128, AES-192 or AES-256. The label's
-//! header exists only if a label is configured. On a stream, only the dialling side sends it.
+//! The cipher is AES in Galois/counter mode. The length of the key selects AES-128, AES-192 or
+//! AES-256. The label's header exists only if a label is configured. On a stream, only the dialling
+//! side sends it.
 //!
-//! A content of n bytes makes a message of n + 29 bytes in version 1. Version 0 adds 1 to 16 bytes of padding, up to
-//! a multiple of 16.
+//! A content of n bytes makes a message of n + 29 bytes in version 1. Version 0 adds 1 to 16 bytes
+//! of padding, up to a multiple of 16.
 //!
 //! # Guarantees and limits
 //!
-//! If a message opens, a holder of one of the keys has sealed it, and its content is unchanged. The associated data
-//! is authenticated too: the label of a packet; the header, label and place of a frame.
+//! If a message opens, a holder of one of the keys has sealed it, and its content is unchanged. The
+//! associated data is authenticated too: the label of a packet; the header, label and place of a
+//! frame.
 //!
-//! - **Sender**: not authenticated. All members share the keys, so each one can impersonate any other.
-//! - **Time**: not authenticated. A captured message opens again while its key is installed. The protocol above must
-//!   tolerate repeated messages.
-//! - **Version byte**: not authenticated. This is harmless while version 0 is refused, which is the default. Go peers
-//!   of protocol version 1 need version 0. If it is accepted, an attacker can truncate a captured version 1 message
-//!   whose content consists of whole blocks and ends like padding.
+//! - **Sender**: not authenticated. All members share the keys, so each one can impersonate any
+//!   other.
+//! - **Time**: not authenticated. A captured message opens again while its key is installed. The
+//!   protocol above must tolerate repeated messages.
+//! - **Version byte**: not authenticated. This is harmless while version 0 is refused, which is the
+//!   default. Go peers of protocol version 1 need version 0. If it is accepted, an attacker can
+//!   truncate a captured version 1 message whose content consists of whole blocks and ends like
+//!   padding.
 //! - **Label and length** are not secret.
 //!
 //! # When to replace a key
 //!
 //! Nonces are 96 random bits, so one key is safe for 2^32 messages of all members together.
 //!
-//! - [`KeyInfo::sealed`] counts the messages of this process. [`Sealed::nonce_warning`] reports once that the count
-//!   has reached [`NONCE_WARNING`].
-//! - Replace the key then, and continue to seal until that is done. Members that stop sending would do more harm.
-//! - Nonces come from generators in memory. So two copies of a process must not both seal: neither both sides of a
-//!   `fork`, nor a virtual machine that is resumed twice from one snapshot.
+//! - [`KeyInfo::sealed`] counts the messages of this process. [`Sealed::nonce_warning`] reports
+//!   once that the count has reached [`NONCE_WARNING`].
+//! - Replace the key then, and continue to seal until that is done. Members that stop sending would
+//!   do more harm.
+//! - Nonces come from generators in memory. So two copies of a process must not both seal: neither
+//!   both sides of a `fork`, nor a virtual machine that is resumed twice from one snapshot.
 //!
 //! # Example
 //!

@@ -1,12 +1,14 @@
 //! Nonces: 96 random bits for each sealed message, as in Go memberlist.
 //!
-//! Members share keys without coordinating their nonces, so they cannot use counters. A system call for each packet
-//! would take as long as sealing a small one. So each thread has its own ChaCha generator, which is cryptographically
-//! secure. The operating system provides a new seed after [`NONCES_PER_SEED`] nonces. This limits what an attacker
-//! with access to the process's memory learns.
+//! Members share keys without coordinating their nonces, so they cannot use counters. A system call
+//! for each packet would take as long as sealing a small one. So each thread has its own ChaCha
+//! generator, which is cryptographically secure. The operating system provides a new seed after
+//! [`NONCES_PER_SEED`] nonces. This limits what an attacker with access to the process's memory
+//! learns.
 //!
-//! A virtual machine that returns to a memory snapshot restores the generator, and may restore that of the operating
-//! system too. So the generator gives only a key, and the nonce is the keyed hash of the system's time and the message.
+//! A virtual machine that returns to a memory snapshot restores the generator, and may restore that
+//! of the operating system too. So the generator gives only a key, and the nonce is the keyed hash
+//! of the system's time and the message.
 
 use std::cell::RefCell;
 use std::hash::Hasher;
@@ -24,7 +26,8 @@ pub(crate) const NONCE: usize = 12;
 /// The number of nonces from one seed.
 const NONCES_PER_SEED: u32 = 4096;
 
-/// The bytes of a message that its nonce depends on. They cover a packet, and cost a long frame little time.
+/// The bytes of a message that its nonce depends on. They cover a packet, and cost a long frame
+/// little time.
 const HASHED_BYTES: usize = 2048;
 
 struct Source {

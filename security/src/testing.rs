@@ -1,7 +1,7 @@
 //! Sealing with a chosen nonce, for tests that compare bytes.
 //!
-//! Not for applications: a nonce that is used twice with one key reveals the contents. This module can change at any
-//! time.
+//! Not for applications: a nonce that is used twice with one key reveals the contents. This module
+//! can change at any time.
 
 use crate::cipher::{self, HEAD, SealError, Sealed, Version};
 use crate::frame::{self, FRAME_HEAD};

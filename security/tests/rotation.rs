@@ -73,7 +73,8 @@ fn no_message_is_lost_while_keys_are_installed_and_activated() {
         scope.spawn(|| traffic(&keyring, &stop, &tally, (b_out, b_in)));
         let _stop = StopAtEnd(&stop);
         for round in 0.. {
-            // The scheduler may run all traffic between two activations, so this is a condition too.
+            // The scheduler may run all traffic between two activations, so this is a condition
+            // too.
             let used_keys = keyring.list().iter().filter(|key| key.sealed > 0).count();
             let has_traffic = tally.opened.load(Ordering::Relaxed) >= MESSAGES && used_keys > 1;
             if round >= ROTATIONS && has_traffic {
@@ -100,8 +101,8 @@ fn rotate(keyring: &Keyring, round: usize) {
     keyring.remove(&unused_name).unwrap();
 }
 
-/// Two members rotate their keys in three steps. Each step is finished on both before the next one starts. So each
-/// member can always open the other's messages.
+/// Two members rotate their keys in three steps. Each step is finished on both before the next one
+/// starts. So each member can always open the other's messages.
 #[test]
 fn a_rotation_in_three_steps_loses_nothing() {
     let first = generate(0);

@@ -10,7 +10,8 @@ use crate::tags::Tags;
 /// The versions of Serf's protocol that this crate supports: minimum, maximum and current.
 const SERF_VERSIONS: (u8, u8, u8) = (2, 5, 4);
 
-/// The most bytes that a packet needs besides a message and the label: for encryption, the checksum and headers.
+/// The most bytes that a packet needs besides a message and the label: for encryption, the checksum
+/// and headers.
 const PACKET_OVERHEAD: usize = 64;
 
 /// The settings of a member of a Serf pool.
@@ -21,34 +22,39 @@ pub struct Config {
     pub memberlist: memberlist::Config,
     /// The tags that this member announces.
     pub tags: Tags,
-    /// A file with the live members and the clocks. After a restart, this member joins them again, and ignores events
-    /// that it has had. Default: none. The format is that of Serf.
+    /// A file with the live members and the clocks. After a restart, this member joins them again,
+    /// and ignores events that it has had. Default: none. The format is that of Serf.
     ///
-    /// The other members store about the last 512 events, so this member cannot get earlier ones. It writes the file at
-    /// most once a second, so after a crash it can receive the events since the last write again.
+    /// The other members store about the last 512 events, so this member cannot get earlier ones.
+    /// It writes the file at most once a second, so after a crash it can receive the events since
+    /// the last write again.
     ///
-    /// If the path names a file with any other content, the member does not start, and leaves the file unchanged. The
-    /// member follows a symbolic link, keeps the file's mode, and needs write access to the directory.
+    /// If the path names a file with any other content, the member does not start, and leaves the
+    /// file unchanged. The member follows a symbolic link, keeps the file's mode, and needs write
+    /// access to the directory.
     pub snapshot: Option<PathBuf>,
     /// Whether a restarted member also joins them after it had left. Default: off.
     pub rejoin_after_leave: bool,
     /// Whether a join ignores the events that the pool has had before it. Default: off.
     ///
-    /// This applies to [`Serf::join`](crate::Serf::join), and to the first join of the configured seeds. A member that
-    /// continues a [`snapshot`](Self::snapshot) still receives the events that it has missed since then.
+    /// This applies to [`Serf::join`](crate::Serf::join), and to the first join of the configured
+    /// seeds. A member that continues a [`snapshot`](Self::snapshot) still receives the events that
+    /// it has missed since then.
     pub ignore_old_events: bool,
     /// The longest name and payload of an event, in bytes. Default: 512.
     pub max_event_bytes: usize,
     /// The longest query that this member sends, with all its fields, in bytes. Default: 1,024.
     ///
-    /// A query must also fit one packet of [`max_packet_bytes`](memberlist::protocol::Config::max_packet_bytes).
+    /// A query must also fit one packet of
+    /// [`max_packet_bytes`](memberlist::protocol::Config::max_packet_bytes).
     pub max_query_bytes: usize,
     /// The longest answer that this member sends, with all its fields, in bytes. Default: 1,024.
     pub max_answer_bytes: usize,
     /// How long a member that has left is listed. Default: 24 hours.
     ///
-    /// A failed member is listed for [`reconnect_timeout`](memberlist::protocol::Config::reconnect_timeout), or for this
-    /// time if that one is zero.
+    /// A failed member is listed for
+    /// [`reconnect_timeout`](memberlist::protocol::Config::reconnect_timeout), or for this time if
+    /// that one is zero.
     pub tombstone_timeout: Duration,
     /// Whether this member stops if most members list another node under its name. Default: on.
     pub resolve_name_conflicts: bool,

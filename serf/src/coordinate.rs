@@ -1,8 +1,9 @@
 //! Network coordinates (Vivaldi): positions whose distances are round trips.
 //!
-//! After each answered ping, a node moves its position as if a spring connected it to the other member. Its rest length is
-//! the measured round trip. Beside a point in space, a coordinate has a height, which stands for the way into the network,
-//! and a correction from the latest measurements. The constants are those of Serf, so that both kinds of members agree.
+//! After each answered ping, a node moves its position as if a spring connected it to the other
+//! member. Its rest length is the measured round trip. Beside a point in space, a coordinate has a
+//! height, which stands for the way into the network, and a correction from the latest
+//! measurements. The constants are those of Serf, so that both kinds of members agree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -137,7 +138,8 @@ impl Coordinates {
         self.round_trips.remove(name);
     }
 
-    /// Processes a measured round trip. Returns `false` if the values are invalid, and were ignored.
+    /// Processes a measured round trip. Returns `false` if the values are invalid, and were
+    /// ignored.
     pub(crate) fn update(
         &mut self,
         name: &str,

@@ -1,10 +1,10 @@
 //! The connection between the member list and the pool.
 //!
-//! [`Hooks`] is the `Delegate` of the node. It passes received messages and states to the pool, and supplies gossip, the local
-//! state and the payload of acks.
+//! [`Hooks`] is the `Delegate` of the node. It passes received messages and states to the pool, and
+//! supplies gossip, the local state and the payload of acks.
 //!
-//! The pool is behind a mutex, which is never held during I/O. Events are published under this lock, so all subscribers
-//! receive them in the same order.
+//! The pool is behind a mutex, which is never held during I/O. Events are published under this
+//! lock, so all subscribers receive them in the same order.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,7 +1,7 @@
 //! The task of a member, which carries out the actions of the pool.
 //!
-//! It sends packets, changes keys, ends reconnects to removed members, and asks the members about a name conflict. Once a
-//! second, it reaps old records and writes the snapshot.
+//! It sends packets, changes keys, ends reconnects to removed members, and asks the members about a
+//! name conflict. Once a second, it reaps old records and writes the snapshot.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,7 +30,8 @@ pub(crate) async fn drive<T: Transport>(
 ) {
     let mut upkeep_at = Instant::now() + UPKEEP;
     loop {
-        // An expired timeout is no error here. The deadline below decides, since work may arrive without a gap.
+        // An expired timeout is no error here. The deadline below decides, since work may arrive
+        // without a gap.
         let _ = timeout_at(upkeep_at, shared.work.notified()).await;
         let Some(inner) = member.upgrade().filter(|_| !shared.is_stopped()) else { return };
         let serf = Serf { inner };
@@ -88,7 +89,8 @@ impl<T: Transport> Serf<T> {
         shared.with(|pool| pool.answer(query, 0, payload));
     }
 
-    /// Asks all members which node has the name of this one, and stops if most of them list another one.
+    /// Asks all members which node has the name of this one, and stops if most of them list another
+    /// one.
     async fn defend_name(self) {
         let name = self.inner.node.name().to_owned();
         let query = format!("{INTERNAL}conflict");

@@ -34,7 +34,8 @@ const QUERY_INTERVALS: u32 = 16;
 const MAX_QUERY_TIME: Duration = Duration::from_secs(365 * 86_400);
 /// A member of a Serf pool. Clones are cheap, and refer to the same member.
 ///
-/// The member stops when the last clone is dropped. Call [`leave`](Self::leave) first, so that the others list it as left.
+/// The member stops when the last clone is dropped. Call [`leave`](Self::leave) first, so that the
+/// others list it as left.
 pub struct Serf<T: Transport = NetTransport> {
     pub(crate) inner: Arc<Inner<T>>,
 }
@@ -76,7 +77,8 @@ pub struct QueryOptions {
     pub wants_receipts: bool,
     /// The number of members through which each answer is sent as well. Default: 0.
     pub relay_factor: u8,
-    /// How long answers are accepted. By default, that depends on the number of members: 3.2 s below ten.
+    /// How long answers are accepted. By default, that depends on the number of members: 3.2 s
+    /// below ten.
     pub timeout: Option<Duration>,
 }
 
@@ -207,8 +209,8 @@ impl<T: Transport> Serf<T> {
         self.send(name, payload.into(), false)
     }
 
-    /// Sends an event that replaces former ones with this name, as `serf event` does. If several follow each other,
-    /// members may run their handlers only for the last one.
+    /// Sends an event that replaces former ones with this name, as `serf event` does. If several
+    /// follow each other, members may run their handlers only for the last one.
     ///
     /// # Errors
     /// Fails if name and payload are too long.
@@ -294,7 +296,8 @@ impl<T: Transport> Serf<T> {
 
     /// Lists or changes the keys of all members, without checks, as `serf keys` does.
     ///
-    /// [`checked_keys`](Self::checked_keys) and [`rotate_keys`](Self::rotate_keys) cut off no member.
+    /// [`checked_keys`](Self::checked_keys) and [`rotate_keys`](Self::rotate_keys) cut off no
+    /// member.
     ///
     /// # Errors
     /// Fails if the request is too long.
@@ -341,12 +344,14 @@ impl<T: Transport> Serf<T> {
         })
     }
 
-    /// Returns the estimated round trip between two members. `None` if a coordinate is not known yet.
+    /// Returns the estimated round trip between two members. `None` if a coordinate is not known
+    /// yet.
     pub fn rtt(&self, one: &str, other: &str) -> Option<Duration> {
         Some(self.coordinate(one)?.distance_to(&self.coordinate(other)?))
     }
 
-    /// Returns up to `count` other alive members with their estimated round trips, the nearest first.
+    /// Returns up to `count` other alive members with their estimated round trips, the nearest
+    /// first.
     pub fn nearest(&self, count: usize) -> Vec<(String, Duration)> {
         let mut all: Vec<(String, Duration)> = self.inner.shared.with(|pool| {
             let own = pool.coordinates.own();
@@ -377,10 +382,11 @@ impl<T: Transport> Serf<T> {
         left
     }
 
-    /// Removes a failed member from the pool, and ends the reconnects to it. With `prune`, members delete its record.
+    /// Removes a failed member from the pool, and ends the reconnects to it. With `prune`, members
+    /// delete its record.
     ///
-    /// A live member refutes. The call has no effect on this member. It waits up to 5 s until its message is sent. After
-    /// that, the message stays queued.
+    /// A live member refutes. The call has no effect on this member. It waits up to 5 s until its
+    /// message is sent. After that, the message stays queued.
     pub async fn force_leave(&self, name: &str, prune: bool) {
         if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
             self.wait_until_sent(number, Duration::from_secs(5)).await;

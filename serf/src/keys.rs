@@ -62,7 +62,8 @@ pub struct KeyReport {
     pub keys: BTreeMap<String, usize>,
     /// The same for the primary key.
     pub primary_keys: BTreeMap<String, usize>,
-    /// The remarks of members that have carried the command out, by name. A list that exceeds an answer is truncated.
+    /// The remarks of members that have carried the command out, by name. A list that exceeds an
+    /// answer is truncated.
     pub remarks: BTreeMap<String, String>,
     /// With [`KeyCommand::List`]: the keys of each member, the primary first.
     pub(crate) held: BTreeMap<String, Vec<Fingerprint>>,

@@ -1,8 +1,9 @@
 //! A full member of a [Serf](https://github.com/hashicorp/serf) pool.
 //!
-//! A Serf pool is a cluster of HashiCorp's `memberlist` with a protocol of its own on top: user events, queries, tags,
-//! network coordinates, and leave messages with Lamport clocks. This crate adds this protocol to
-//! [`memberlist`](memberlist::Memberlist), so a Rust process can be a member beside Serf agents.
+//! A Serf pool is a cluster of HashiCorp's `memberlist` with a protocol of its own on top: user
+//! events, queries, tags, network coordinates, and leave messages with Lamport clocks. This crate
+//! adds this protocol to [`memberlist`](memberlist::Memberlist), so a Rust process can be a member
+//! beside Serf agents.
 //!
 //! ```no_run
 //! use memberlist_serf::{Answer, Config, Event, QueryOptions, Serf};
@@ -29,13 +30,14 @@
 //!
 //! # Lamport times
 //!
-//! Each member has a counter, its *Lamport clock*. A member gives a new event the next number of its counter, which is
-//! the event's *Lamport time*. When it receives an event, it moves its counter past that event's number. Queries have a
-//! second such clock, and joins and leaves a third.
+//! Each member has a counter, its *Lamport clock*. A member gives a new event the next number of
+//! its counter, which is the event's *Lamport time*. When it receives an event, it moves its
+//! counter past that event's number. Queries have a second such clock, and joins and leaves a
+//! third.
 //!
-//! Each member stores the events of the last 512 Lamport times, up to 4 MiB, and passes them to members that join or
-//! have missed them. These are about the last 512 events; there are more if several members have sent events with the
-//! same number.
+//! Each member stores the events of the last 512 Lamport times, up to 4 MiB, and passes them to
+//! members that join or have missed them. These are about the last 512 events; there are more if
+//! several members have sent events with the same number.
 
 #![warn(missing_debug_implementations)]
 

@@ -1,7 +1,8 @@
 //! Key steps that cut off no member.
 //!
-//! Serf's requests carry no revisions, so a member cannot reject an outdated step. Each step therefore follows a list of all
-//! members' keys at once, and a removal waits until a concurrent activation would show in that list.
+//! Serf's requests carry no revisions, so a member cannot reject an outdated step. Each step
+//! therefore follows a list of all members' keys at once, and a removal waits until a concurrent
+//! activation would show in that list.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub enum KeysError {
     /// A request was not sent.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// Live members lack the key to activate, still encrypt with the key to remove, or did not answer.
+    /// Live members lack the key to activate, still encrypt with the key to remove, or did not
+    /// answer.
     #[error("did not {step} key {key}, because this would cut off {}; {advice}", members.join(", "))]
     WouldCutOff {
         /// The step: `activate` or `remove`.
@@ -36,7 +38,8 @@ pub enum KeysError {
         /// What to do first.
         advice: &'static str,
     },
-    /// Members have failed. A pool sends no keys to returning members, so a change must wait for them.
+    /// Members have failed. A pool sends no keys to returning members, so a change must wait for
+    /// them.
     #[error(
         "kept the keys, because the change would lock out the failed members {}; repeat it after their return, after \
          `force-leave NAME`, or with --force",
@@ -60,7 +63,8 @@ impl<T: Transport> Serf<T> {
     /// Works like [`keys`](Self::keys), but first checks that the command cuts off no member.
     ///
     /// # Errors
-    /// Returns [`KeysError::WouldCutOff`] or [`KeysError::WouldLockOut`] if the check fails. Nothing changes then.
+    /// Returns [`KeysError::WouldCutOff`] or [`KeysError::WouldLockOut`] if the check fails.
+    /// Nothing changes then.
     pub async fn checked_keys(&self, command: &KeyCommand) -> Result<KeyReport, KeysError> {
         match command {
             KeyCommand::Use(key) => {
@@ -80,12 +84,13 @@ impl<T: Transport> Serf<T> {
     ///
     /// With `force`, the rotation locks out failed members. It still protects live ones.
     ///
-    /// Serf's protocol leaves a race, because a member cannot reject an outdated request. A step can still cut off a member
-    /// that joins between the list and the step. It can also do so if the activation of a second rotation arrives more than
-    /// a probe interval late.
+    /// Serf's protocol leaves a race, because a member cannot reject an outdated request. A step
+    /// can still cut off a member that joins between the list and the step. It can also do so if
+    /// the activation of a second rotation arrives more than a probe interval late.
     ///
     /// # Errors
-    /// Fails at the first step that a member does not take, or that would cut off a member. Repeat the call to continue.
+    /// Fails at the first step that a member does not take, or that would cut off a member. Repeat
+    /// the call to continue.
     pub async fn rotate_keys(&self, key: SecretKey, force: bool) -> Result<KeyReport, KeysError> {
         let new = key.fingerprint();
         // A member may fail while a request waits for it, so each step needs this check.

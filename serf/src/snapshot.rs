@@ -1,6 +1,7 @@
 //! The snapshot file: the live members and the clocks, in Serf's format.
 //!
-//! Serf appends lines to the file. This crate reads such files too, and writes the current state as a whole.
+//! Serf appends lines to the file. This crate reads such files too, and writes the current state as
+//! a whole.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -34,9 +35,11 @@ pub(crate) struct SnapshotFile {
 }
 
 impl Snapshot {
-    /// Reads a file and writes it again, so that a file that cannot be written is found at the start.
+    /// Reads a file and writes it again, so that a file that cannot be written is found at the
+    /// start.
     ///
-    /// A missing file is an empty snapshot. A file with other content is an error, and stays unchanged.
+    /// A missing file is an empty snapshot. A file with other content is an error, and stays
+    /// unchanged.
     pub(crate) fn open(path: &Path, rejoin_after_leave: bool) -> io::Result<Self> {
         let bytes = match fs::metadata(path) {
             Ok(found) if found.is_file() => fs::read(path)?,
@@ -79,15 +82,16 @@ impl Snapshot {
         snapshot
     }
 
-    /// Takes over the members of the last snapshot if only this node is left. The others may return, or the network was
-    /// lost.
+    /// Takes over the members of the last snapshot if only this node is left. The others may
+    /// return, or the network was lost.
     pub(crate) fn keep_members(&mut self, own: &str, last: &Self) {
         if self.alive.keys().all(|name| name == own) {
             self.alive.clone_from(&last.alive);
         }
     }
 
-    /// Replaces the file, or the target of a symbolic link. After an error, the former file remains.
+    /// Replaces the file, or the target of a symbolic link. After an error, the former file
+    /// remains.
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
         let mut content = Vec::new();
         // A line break in a name would start another entry.
@@ -102,7 +106,8 @@ impl Snapshot {
     }
 }
 
-/// Returns whether a string is empty, or at least half of its lines are those of a snapshot. The last one may be cut off.
+/// Returns whether a string is empty, or at least half of its lines are those of a snapshot. The
+/// last one may be cut off.
 fn is_snapshot(text: &str) -> bool {
     let lines = text.split_inclusive('\n').filter(|line| !line.trim().is_empty());
     let (comments, entries): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with('#'));

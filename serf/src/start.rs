@@ -18,7 +18,8 @@ use crate::pool::Pool;
 use crate::snapshot::{Snapshot, SnapshotFile};
 use crate::tags;
 
-/// The number of members of the last run through which a restarted member joins. Each costs an exchange of states.
+/// The number of members of the last run through which a restarted member joins. Each costs an
+/// exchange of states.
 const MAX_REJOINED: usize = 16;
 
 impl Serf {
@@ -50,8 +51,8 @@ impl<T: Transport> Serf<T> {
 
     /// Starts a member, with `N` subscriptions that miss no event.
     ///
-    /// The member joins its seeds and the members of its snapshot at once. So events can arrive before the caller of
-    /// [`start`](Self::start) has subscribed.
+    /// The member joins its seeds and the members of its snapshot at once. So events can arrive
+    /// before the caller of [`start`](Self::start) has subscribed.
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).

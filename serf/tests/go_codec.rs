@@ -85,7 +85,8 @@ impl Random for bool {
     }
 }
 
-/// Returns the length of a string or payload. MessagePack has other forms from 32, 256 and 65,536 bytes.
+/// Returns the length of a string or payload. MessagePack has other forms from 32, 256 and
+/// 65,536 bytes.
 fn random_len(rng: &mut StdRng) -> usize {
     match rng.random_range(0..1000) {
         0 => rng.random_range(65_500..65_600),

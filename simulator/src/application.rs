@@ -1,6 +1,8 @@
-//! The replicated state of an application: the number of updates of each process. States merge by the higher number.
+//! The replicated state of an application: the number of updates of each process. States merge by
+//! the higher number.
 //!
-//! A process that restarts has lost its state. It continues to count, so each number stands for one update.
+//! A process that restarts has lost its state. It continues to count, so each number stands for one
+//! update.
 
 use std::collections::BTreeMap;
 

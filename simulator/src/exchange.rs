@@ -54,9 +54,11 @@ pub(crate) struct Answer {
     pub(crate) served: Option<RemoteState>,
 }
 
-/// Answers a request as a node does, with its state before the merge. `user_state` is the state of the application.
+/// Answers a request as a node does, with its state before the merge. `user_state` is the state of
+/// the application.
 ///
-/// There is no queue. If the node already serves the maximum number of push/pulls, a join gets a busy answer at once.
+/// There is no queue. If the node already serves the maximum number of push/pulls, a join gets a
+/// busy answer at once.
 pub(crate) fn serve(
     machine: &mut Membership,
     peer: &Peer,

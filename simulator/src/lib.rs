@@ -1,4 +1,5 @@
-//! Simulates whole clusters in virtual time. Each process runs the real state machine, and exchanges real bytes.
+//! Simulates whole clusters in virtual time. Each process runs the real state machine, and
+//! exchanges real bytes.
 //!
 //! - [`World`] has the processes, the network and the clock. One seed determines everything.
 //! - [`explore`] runs random scenarios, and checks invariants in each.

@@ -25,9 +25,11 @@ pub fn default_jobs() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Runs `work` for each of `inputs`, `jobs` at a time, and returns the results in the order of the inputs.
+/// Runs `work` for each of `inputs`, `jobs` at a time, and returns the results in the order of the
+/// inputs.
 ///
-/// `done` is called with each result. After a stop, results of inputs that were not started are `None`.
+/// `done` is called with each result. After a stop, results of inputs that were not started are
+/// `None`.
 pub fn map<I: Sync, T: Send>(
     jobs: usize,
     inputs: &[I],
@@ -41,7 +43,8 @@ pub fn map<I: Sync, T: Send>(
     all
 }
 
-/// Runs `work` for each index below `count`, and returns the results in order. A stop shortens the list.
+/// Runs `work` for each index below `count`, and returns the results in order. A stop shortens the
+/// list.
 ///
 /// Only finished work takes memory, so `count` can be far more than a run will reach.
 pub(crate) fn map_indices<T: Send>(

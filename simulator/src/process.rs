@@ -20,8 +20,8 @@ pub enum Pause {
     Frozen,
     /// Arriving and outgoing packets wait, but the process's suspicions continue and expire.
     ///
-    /// A probe waits in its first ping, and no other one starts. This is the slow member of the Lifeguard paper,
-    /// which blocks around its sends and receives.
+    /// A probe waits in its first ping, and no other one starts. This is the slow member of the
+    /// Lifeguard paper, which blocks around its sends and receives.
     Blocked,
 }
 

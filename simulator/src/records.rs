@@ -1,7 +1,7 @@
 //! Records of members, shared by all state machines.
 //!
-//! In a cluster of ten thousand members, each state machine has ten thousand records. Without sharing, memory would
-//! hold a hundred million names, addresses and metas.
+//! In a cluster of ten thousand members, each state machine has ten thousand records. Without
+//! sharing, memory would hold a hundred million names, addresses and metas.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

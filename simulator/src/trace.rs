@@ -9,7 +9,8 @@ use crate::explore::actual_state::member_of;
 use crate::network::ProcessId;
 use crate::time::Time;
 
-/// The parameters of FNV-1a with 64 bits. This hash distinguishes two runs, and is the same on every machine.
+/// The parameters of FNV-1a with 64 bits. This hash distinguishes two runs, and is the same on
+/// every machine.
 const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
@@ -47,7 +48,8 @@ impl Trace {
         self.digest ^= self.digest >> 29;
     }
 
-    /// Adds bytes with their length, so that padding zeros in the last word do not count as content.
+    /// Adds bytes with their length, so that padding zeros in the last word do not count as
+    /// content.
     fn absorb(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
         for chunk in bytes.chunks(8) {

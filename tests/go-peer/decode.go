@@ -11,8 +11,8 @@ import (
 )
 
 // decodeLines answers each line {"id":N,"kind":"packet"|"stream","hex":"..."} of the input by one
-// line {"id":N,"leaves":[...]} with the messages that the library has decoded. The bytes must have no
-// label and no encryption.
+// line {"id":N,"leaves":[...]} with the messages that the library has decoded. The bytes must have
+// no label and no encryption.
 func decodeLines(input io.Reader, output io.Writer) error {
 	streams, err := newStreamReader()
 	if err != nil {
@@ -104,8 +104,8 @@ func (p *packetReader) add(leaf leaf) {
 	p.leaves = append(p.leaves, leaf)
 }
 
-// command does the same as handleCommand and packetHandler. A message that was decoded counts as read,
-// even if its handler would reject it.
+// command does the same as handleCommand and packetHandler. A message that was decoded counts as
+// read, even if its handler would reject it.
 func (p *packetReader) command(buf []byte) {
 	if len(buf) < 1 {
 		p.add(failed("empty", fmt.Errorf("missing message type byte")))

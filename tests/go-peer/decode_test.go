@@ -24,7 +24,8 @@ type vector struct {
 	Expect outcome        `json:"expect"`
 }
 
-// outcome is the result of a case. If a vector has only the text of an error, it becomes the field "error".
+// outcome is the result of a case. If a vector has only the text of an error, it becomes the field
+// "error".
 type outcome map[string]any
 
 func (o *outcome) UnmarshalJSON(text []byte) error {

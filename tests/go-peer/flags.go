@@ -37,7 +37,8 @@ func readFlags(args []string) (*settings, error) {
 	s := &settings{}
 	flags := flag.NewFlagSet("go-peer", flag.ContinueOnError)
 	flags.SetOutput(io.Discard)
-	// The preset is known only when all flags are read. Then these functions change its configuration.
+	// The preset is known only when all flags are read. Then these functions change its
+	// configuration.
 	var changes []func(*memberlist.Config) error
 	change := func(name, usage string, apply func(*memberlist.Config, string) error) {
 		// The boolean flags of the package accept no separate value, so this uses functions.

@@ -18,8 +18,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// fleet runs many nodes in one process, for the benchmark that compares libraries. Its commands and answers
-// are documented in bench/fleet/src/protocol.rs.
+// fleet runs many nodes in one process, for the benchmark that compares libraries. Its commands and
+// answers are documented in bench/fleet/src/protocol.rs.
 type fleet struct {
 	slots        []slot
 	encrypted    bool
@@ -109,8 +109,8 @@ func runFleet(in io.Reader, out io.Writer) error {
 	return nil
 }
 
-// commandLines returns the lines of the input. The process exits at the end of the input, even during a
-// command, because its driver has ended.
+// commandLines returns the lines of the input. The process exits at the end of the input, even
+// during a command, because its driver has ended.
 func commandLines(in io.Reader) <-chan []byte {
 	lines := make(chan []byte)
 	go func() {
@@ -289,7 +289,8 @@ func (f *fleet) running() []*memberlist.Memberlist {
 	return nodes
 }
 
-// awaitViews waits until every node lists all running nodes. It returns the number of nodes that do not.
+// awaitViews waits until every node lists all running nodes. It returns the number of nodes that do
+// not.
 func (f *fleet) awaitViews(deadline time.Time) int {
 	nodes, complete := f.running(), 0
 	for {
@@ -420,8 +421,8 @@ func (f *fleet) restart(inFlight int, limit time.Duration) (fleetAnswer, error) 
 	return f.join(gone, inFlight, 0, time.Now(), time.Now().Add(limit))
 }
 
-// atOnce calls a function with each number, with at most inFlight calls at the same time. It returns the
-// number of failed calls, and writes the first error to standard error.
+// atOnce calls a function with each number, with at most inFlight calls at the same time. It
+// returns the number of failed calls, and writes the first error to standard error.
 func atOnce(numbers []int, inFlight int, each func(int) error) int {
 	turns, lock, tasks, failed := make(chan struct{}, max(1, inFlight)), sync.Mutex{}, sync.WaitGroup{}, 0
 	for _, number := range numbers {

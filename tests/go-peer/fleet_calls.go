@@ -8,10 +8,12 @@ import (
 	"time"
 )
 
-// directPrefix distinguishes a direct message from a broadcast. The next byte is the number of its command.
+// directPrefix distinguishes a direct message from a broadcast. The next byte is the number of its
+// command.
 const directPrefix = "direct message "
 
-// arrivals has the times at which the direct messages of the latest command arrived. The library has no receipts.
+// arrivals has the times at which the direct messages of the latest command arrived. The library
+// has no receipts.
 type arrivals struct {
 	lock    sync.Mutex
 	command byte
@@ -29,7 +31,8 @@ func (a *arrivals) begin(payload []byte) {
 	a.timesMs = nil
 }
 
-// record returns whether a message is a direct one. It stores the time, unless an earlier command sent the message.
+// record returns whether a message is a direct one. It stores the time, unless an earlier command
+// sent the message.
 func (a *arrivals) record(message []byte) bool {
 	rest, isDirect := bytes.CutPrefix(message, []byte(directPrefix))
 	if !isDirect {

@@ -99,7 +99,8 @@ func (n *observations) lastReceipt(began time.Time) *float64 {
 	return last
 }
 
-// deathsOf returns how many nodes have declared this one dead, and the times of the first and the last one.
+// deathsOf returns how many nodes have declared this one dead, and the times of the first and the
+// last one.
 func (n *observations) deathsOf(name string, began time.Time) (int, *float64, *float64) {
 	n.lock.Lock()
 	defer n.lock.Unlock()
@@ -121,8 +122,8 @@ func ends(times map[int]time.Time, began time.Time) (first, last *float64) {
 	return first, last
 }
 
-// relay records the events of a node, and forwards each broadcast once. The library leaves forwarding to the
-// application.
+// relay records the events of a node, and forwards each broadcast once. The library leaves
+// forwarding to the application.
 type relay struct {
 	number       int
 	observations *observations

@@ -10,13 +10,13 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Functions that the library does not export, by their link names, and the structs that they fill. The
-// structs must have the fields of memberlist v0.7.0, with the same order and tags. These are part of the
-// wire format, and the library uses the same memory layout.
+// Functions that the library does not export, by their link names, and the structs that they fill.
+// The structs must have the fields of memberlist v0.7.0, with the same order and tags. These are
+// part of the wire format, and the library uses the same memory layout.
 //
-// The library returns errors above these limits: 20 MiB for the user state and for a user message in a
-// stream (maxPushStateBytes, maxUserMsgBytes) and for an encrypted stream, 40 MiB for decompressed data
-// (maxDecompressedBytes), and 1,048,576 node states (maxPushStateNodes).
+// The library returns errors above these limits: 20 MiB for the user state and for a user message
+// in a stream (maxPushStateBytes, maxUserMsgBytes) and for an encrypted stream, 40 MiB for
+// decompressed data (maxDecompressedBytes), and 1,048,576 node states (maxPushStateNodes).
 
 const (
 	pingMsg         = 0
@@ -98,8 +98,8 @@ type pushNodeState struct {
 	Vsn         []uint8
 }
 
-// nodeState is the library's record of a node. The nodes that event delegates and Members return are the
-// first field of such a record.
+// nodeState is the library's record of a node. The nodes that event delegates and Members return
+// are the first field of such a record.
 type nodeState struct {
 	memberlist.Node
 	Incarnation uint32

@@ -7,7 +7,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// The copied struct must have the library's memory layout. So its values are compared with known ones.
+// The copied struct must have the library's memory layout. So its values are compared with known
+// ones.
 func TestNodeStateHasTheLayoutOfTheLibrary(t *testing.T) {
 	streams, err := newStreamReader()
 	if err != nil {

@@ -1,19 +1,19 @@
 // Go-peer runs one node of HashiCorp's memberlist for tests.
 //
-// Like the agent of this workspace, it reads commands from standard input, one a line. Its commands,
-// events and fields have the names that they have in the agent. Every event and answer is one JSON
-// object a line on standard output. The library's log goes to standard error.
+// Like the agent of this workspace, it reads commands from standard input, one a line. Its
+// commands, events and fields have the names that they have in the agent. Every event and answer is
+// one JSON object a line on standard output. The library's log goes to standard error.
 //
 //	go-peer --name a --bind 127.0.0.1:0 --join 127.0.0.1:7946
 //	go-peer --decode
 //	go-peer --fleet
 //	go-peer --reliable MESSAGES SENDERS BYTES
 //
-// The command quit sends a leave message and stops the peer. The command shutdown and the end of the
-// input stop it without a leave message.
+// The command quit sends a leave message and stops the peer. The command shutdown and the end of
+// the input stop it without a leave message.
 //
-// With --decode, the program starts no node. It decodes the packets and streams of its input with the
-// library. With --fleet, it runs many nodes for the benchmark that compares libraries. With
+// With --decode, the program starts no node. It decodes the packets and streams of its input with
+// the library. With --fleet, it runs many nodes for the benchmark that compares libraries. With
 // --reliable, it measures reliable messages between two nodes.
 package main
 
@@ -81,8 +81,8 @@ func run(settings *settings) error {
 		peer.join("--join", settings.join)
 	}
 	peer.serve(os.Stdin)
-	// The exit closes the sockets. After Shutdown, a probe could still dial its TCP fallback, and the exit could cut
-	// this connection before its label. The other peer would log an error.
+	// The exit closes the sockets. After Shutdown, a probe could still dial its TCP fallback, and
+	// the exit could cut this connection before its label. The other peer would log an error.
 	output.report("stopped", fields{"name": settings.config.Name})
 	output.close()
 	return <-written

@@ -14,8 +14,8 @@ import (
 // fields are the fields of one JSON object.
 type fields map[string]any
 
-// text adds bytes as text. Bytes that are not UTF-8 are added in hexadecimal, under a name that ends in
-// _hex.
+// text adds bytes as text. Bytes that are not UTF-8 are added in hexadecimal, under a name that
+// ends in _hex.
 func (f fields) text(name string, bytes []byte) {
 	if utf8.Valid(bytes) {
 		f[name] = string(bytes)
@@ -24,8 +24,8 @@ func (f fields) text(name string, bytes []byte) {
 	}
 }
 
-// output writes reports in order. It never blocks the caller, because the library calls its delegates
-// under its own lock. Otherwise a slow reader of the output would block the node.
+// output writes reports in order. It never blocks the caller, because the library calls its
+// delegates under its own lock. Otherwise a slow reader of the output would block the node.
 type output struct {
 	lock  sync.Mutex
 	lines [][]byte
@@ -34,8 +34,8 @@ type output struct {
 	closed bool
 }
 
-// start writes the event ready, then the reports that are already waiting, then later ones. The returned
-// channel receives the result when everything is written.
+// start writes the event ready, then the reports that are already waiting, then later ones. The
+// returned channel receives the result when everything is written.
 func (o *output) start(ready fields) <-chan error {
 	done := make(chan error, 1)
 	o.lock.Lock()
@@ -126,8 +126,8 @@ func recordFields(record *nodeState) fields {
 	return about
 }
 
-// recordOf returns the library's record of a node that was passed to an event delegate. The node is the
-// record's first field. Use the record only in the delegate, where the library holds its lock.
+// recordOf returns the library's record of a node that was passed to an event delegate. The node is
+// the record's first field. Use the record only in the delegate, where the library holds its lock.
 func recordOf(node *memberlist.Node) *nodeState {
 	return (*nodeState)(unsafe.Pointer(node))
 }

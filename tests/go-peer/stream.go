@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// streamReader reads streams with the library's own methods. They need a node, which has no keys, no
-// sockets and no background work here.
+// streamReader reads streams with the library's own methods. They need a node, which has no keys,
+// no sockets and no background work here.
 type streamReader struct {
 	node     *memberlist.Memberlist
 	messages lastMessage
@@ -50,7 +50,8 @@ func (s *streamReader) read(buf []byte) leaf {
 		return failed(frame(buf), err)
 	}
 	leaf, err := s.message(kind, from, dec)
-	// A compressed message comes from a separate buffer, which does not show how much of the stream was used.
+	// A compressed message comes from a separate buffer, which does not show how much of the stream
+	// was used.
 	if from, ok := from.(*bufio.Reader); ok && err == nil {
 		leaf = leaf.field("used", len(buf)-conn.left.Len()-from.Buffered())
 	}

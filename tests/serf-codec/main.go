@@ -1,8 +1,8 @@
 // Command serf-codec decodes and encodes messages with the codec of HashiCorp Serf.
 //
-// Each message on stdin and stdout follows its length, which is a big-endian number of four bytes. The
-// program answers each message with its own encoding. With -generate it sends random messages instead,
-// and requires an equal message as the answer to each.
+// Each message on stdin and stdout follows its length, which is a big-endian number of four bytes.
+// The program answers each message with its own encoding. With -generate it sends random messages
+// instead, and requires an equal message as the answer to each.
 package main
 
 import (

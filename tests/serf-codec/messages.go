@@ -13,7 +13,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// Messages that Serf does not export. The names and types of the fields are part of the wire format.
+// Messages that Serf does not export. The names and types of the fields are part of the wire
+// format.
 
 type leave struct {
 	LTime serf.LamportTime

@@ -51,7 +51,8 @@ impl EventLog {
         self.events().iter().filter(|event| matches(event)).count()
     }
 
-    /// Returns the events as texts, without those about the node's own health. These depend on the load of the machine.
+    /// Returns the events as texts, without those about the node's own health. These depend on the
+    /// load of the machine.
     pub fn texts(&self) -> Vec<String> {
         self.events().iter().filter_map(text).collect()
     }
@@ -86,7 +87,8 @@ fn text(event: &Event) -> Option<String> {
     })
 }
 
-/// Applies the events in order, and returns the final state of each member. The first event is a snapshot.
+/// Applies the events in order, and returns the final state of each member. The first event is a
+/// snapshot.
 ///
 /// # Panics
 /// If an event is impossible in the state that the earlier ones lead to.
@@ -103,7 +105,8 @@ pub fn replay(events: &[Event]) -> BTreeMap<String, NodeState> {
     states
 }
 
-/// Applies one event. Returns the member's previous state as an error if the event is impossible in it.
+/// Applies one event. Returns the member's previous state as an error if the event is impossible in
+/// it.
 fn step(states: &mut BTreeMap<String, NodeState>, event: &Event) -> Result<(), Option<NodeState>> {
     use NodeState::{Alive, Dead, Left, Suspect};
     let (member, possible_before, after): (_, &[Option<NodeState>], _) = match event {

@@ -8,15 +8,16 @@
 //! | `prometheus` | Checks the names of metrics, the dashboard and the alerts. The ignored tests need `promtool`. |
 //! | `allocations`, `descriptors`, `extremes`, `hostile`, `logging`, `metrics_*`, `threads` | Each measures or changes state of the whole process. |
 //!
-//! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`. `outside/pasted`
-//! builds the programs of the README and of the manual's first pages, as a new project would. `exporters` checks the
-//! metrics in StatsD and OpenTelemetry.
+//! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`.
+//! `outside/pasted` builds the programs of the README and of the manual's first pages, as a new
+//! project would. `exporters` checks the metrics in StatsD and OpenTelemetry.
 //!
-//! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for conditions with [`until`] and
-//! [`agree`], never for time alone. `tests/it/scenarios.rs` lists the setups.
+//! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for
+//! conditions with [`until`] and [`agree`], never for time alone. `tests/it/scenarios.rs` lists the
+//! setups.
 //!
-//! The other tests of `it` are grouped by topic: `applications`, `failures`, `joins`, `keys`, `node` and `transports`.
-//! They also get their nodes from a [`Cluster`].
+//! The other tests of `it` are grouped by topic: `applications`, `failures`, `joins`, `keys`,
+//! `node` and `transports`. They also get their nodes from a [`Cluster`].
 
 pub mod cluster;
 pub mod events;
@@ -40,7 +41,8 @@ pub use setup::Setup;
 pub use transport::{TestTransport, Traffic};
 pub use wait::{MAX_WAIT, agree, until, within};
 
-/// Tests the programs in the README. They are tested in this crate, because they need both transports.
+/// Tests the programs in the README. They are tested in this crate, because they need both
+/// transports.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;

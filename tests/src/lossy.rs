@@ -1,8 +1,8 @@
 //! A network on loopback that loses and delays datagrams.
 //!
-//! Every node has its own relay, and advertises the address of this relay. A relay forwards each datagram to its
-//! node through the relay of the sender. So the datagram arrives from the address that the sender advertises, and the
-//! answer takes the same way back.
+//! Every node has its own relay, and advertises the address of this relay. A relay forwards each
+//! datagram to its node through the relay of the sender. So the datagram arrives from the address
+//! that the sender advertises, and the answer takes the same way back.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -71,7 +71,8 @@ impl Process {
         self.input.as_mut().unwrap().write_all(bytes).unwrap();
     }
 
-    /// Takes the first line that fits, and waits for it if necessary. Other lines stay for later calls.
+    /// Takes the first line that fits, and waits for it if necessary. Other lines stay for later
+    /// calls.
     pub fn wait(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
         self.wait_until(Instant::now() + BOUND, fits).unwrap_or_else(|error| {
             let (name, pending) = (self.name, &self.pending);
@@ -123,7 +124,8 @@ impl Process {
         self.event(answer)
     }
 
-    /// Pings a member until it answers, and returns the event `pong`. On a busy machine, a single answer can be too late.
+    /// Pings a member until it answers, and returns the event `pong`. On a busy machine, a single
+    /// answer can be too late.
     pub fn ping(&mut self, member: &str) -> Value {
         let deadline = Instant::now() + BOUND;
         loop {
@@ -137,7 +139,8 @@ impl Process {
         }
     }
 
-    /// Waits until the process has exited. Returns its exit status and the lines that the test has not taken.
+    /// Waits until the process has exited. Returns its exit status and the lines that the test has
+    /// not taken.
     pub fn end(mut self) -> (ExitStatus, Vec<Value>) {
         let deadline = Instant::now() + BOUND;
         loop {
@@ -152,7 +155,8 @@ impl Process {
     }
 }
 
-/// Reads lines on a thread, and passes each one to `show`. The channel closes at the end of the output.
+/// Reads lines on a thread, and passes each one to `show`. The channel closes at the end of the
+/// output.
 fn lines_of(
     output: impl Read + Send + 'static,
     show: impl Fn(&str) + Send + 'static,

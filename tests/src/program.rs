@@ -16,7 +16,8 @@ pub const CUT_KEY: &str = "q1w2e3r4t5z6u7i8o9p0a1s2d3f4g5h6j7k8l9y0x1";
 
 /// Returns the program that `MEMBERLIST_AGENT` names, or builds it.
 ///
-/// Cargo has no dependencies on examples of other packages, so it does not build the program by itself.
+/// Cargo has no dependencies on examples of other packages, so it does not build the program by
+/// itself.
 pub fn program() -> &'static Path {
     static PROGRAM: OnceLock<Result<PathBuf, &'static str>> = OnceLock::new();
     let program = PROGRAM.get_or_init(|| match std::env::var_os("MEMBERLIST_AGENT") {
@@ -35,8 +36,9 @@ fn build() -> Result<PathBuf, &'static str> {
         profile => profile,
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // These variables describe the package of this test. Build scripts such as ring's depend on them. With other
-    // values, they would run each time, and all packages that depend on them would be built again.
+    // These variables describe the package of this test. Build scripts such as ring's depend on
+    // them. With other values, they would run each time, and all packages that depend on them would
+    // be built again.
     let described =
         |name: &str| ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|p| name.starts_with(p));
     let mut command = Command::new(cargo);

@@ -7,7 +7,8 @@ use memberlist::metrics::{Metric, MetricKind};
 pub enum Naming {
     /// The names of the catalogue, with underscores for dots.
     Plain,
-    /// The names that Prometheus recommends: they end in the unit, and those of counters in `_total`.
+    /// The names that Prometheus recommends: they end in the unit, and those of counters in
+    /// `_total`.
     Recommended,
 }
 
@@ -15,7 +16,8 @@ impl Naming {
     /// Both variants, the default first.
     pub const ALL: [Self; 2] = [Self::Plain, Self::Recommended];
 
-    /// Returns the name of a metric, without the parts `_bucket`, `_sum` and `_count` of histograms.
+    /// Returns the name of a metric, without the parts `_bucket`, `_sum` and `_count` of
+    /// histograms.
     pub fn name(self, metric: &Metric) -> String {
         self.apply(metric.name, metric.kind, metric.unit.as_str())
     }

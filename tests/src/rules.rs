@@ -13,7 +13,8 @@ use tokio::sync::watch;
 
 use crate::transport::{Fate, Hooks, Tape, Traffic};
 
-/// The rules that all transports of a cluster share. Clones share them too. At first, nothing is blocked.
+/// The rules that all transports of a cluster share. Clones share them too. At first, nothing is
+/// blocked.
 #[derive(Clone, Debug)]
 pub struct Rules(Arc<Shared>);
 

@@ -119,8 +119,8 @@ impl Setup {
     }
 }
 
-/// Returns a certificate that all nodes of all clusters share, because it takes time to create one. Names are not
-/// bound to certificates.
+/// Returns a certificate that all nodes of all clusters share, because it takes time to create one.
+/// Names are not bound to certificates.
 fn shared_tls() -> TlsConfig {
     static TLS: OnceLock<TlsConfig> = OnceLock::new();
     TLS.get_or_init(|| TlsConfig::cluster_ca().unwrap().tls("node").unwrap()).clone()

@@ -1,7 +1,7 @@
 //! Tests that `cargo test` runs by default, but that need more than Rust and a C compiler.
 //!
-//! Such a test passes where it cannot run, and reports the skip. `.ci/run` fails at each report. A test with `#[ignore]`
-//! runs only on request, so it fails instead.
+//! Such a test passes where it cannot run, and reports the skip. `.ci/run` fails at each report. A
+//! test with `#[ignore]` runs only on request, so it fails instead.
 
 use std::io::Write;
 use std::net::{Ipv6Addr, UdpSocket};

@@ -1,6 +1,7 @@
 //! The one wrapper around the transports of the tests.
 //!
-//! [`Hooks`] inject faults. [`Inner`] is one type for all transports, so that a test can choose one at run time.
+//! [`Hooks`] inject faults. [`Inner`] is one type for all transports, so that a test can choose one
+//! at run time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -56,7 +57,8 @@ pub trait Hooks: Send + Sync + 'static {
         Fate::Sent
     }
 
-    /// Returns the tape on which an outbound packet, or the bytes written to an outbound stream, are recorded.
+    /// Returns the tape on which an outbound packet, or the bytes written to an outbound stream,
+    /// are recorded.
     fn tape(&self, _traffic: Traffic) -> Option<Tape> {
         None
     }
@@ -71,7 +73,8 @@ pub trait Hooks: Send + Sync + 'static {
         None
     }
 
-    /// Runs before each attempt to receive a packet or to accept a stream. An error fails the attempt.
+    /// Runs before each attempt to receive a packet or to accept a stream. An error fails the
+    /// attempt.
     fn before_receive(&self, _traffic: Traffic) -> Result<(), RecvError> {
         Ok(())
     }
@@ -91,7 +94,8 @@ pub trait Hooks: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether [`Transport::needs_connections`] is true for any transport, so that the node uses a mesh.
+    /// Returns whether [`Transport::needs_connections`] is true for any transport, so that the node
+    /// uses a mesh.
     fn needs_connections(&self) -> bool {
         false
     }
@@ -122,7 +126,8 @@ pub enum Inner<
     Memory(M),
 }
 
-/// Evaluates `$call` with the content of any variant. `$variant` is the constructor of this variant.
+/// Evaluates `$call` with the content of any variant. `$variant` is the constructor of this
+/// variant.
 macro_rules! dispatch {
     ($value:expr, |$inner:ident| $call:expr) => {
         match $value {

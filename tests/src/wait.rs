@@ -9,8 +9,8 @@ use std::time::Duration;
 use memberlist::{Memberlist, PingError, Transport};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a test waits for a condition before it fails. A correct condition takes less than a tenth of this time, even
-/// on a busy machine.
+/// How long a test waits for a condition before it fails. A correct condition takes less than a
+/// tenth of this time, even on a busy machine.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -50,7 +50,8 @@ pub async fn within<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// Pings a member until it is live and answers, and returns the round trip. On a busy machine, an answer can be too late.
+/// Pings a member until it is live and answers, and returns the round trip. On a busy machine, an
+/// answer can be too late.
 ///
 /// # Panics
 /// If the node is shut down, or no ping is answered within [`MAX_WAIT`].

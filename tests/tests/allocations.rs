@@ -59,7 +59,8 @@ fn all(stats: &Stats) -> u64 {
     stats.packets_sent + stats.packets_received
 }
 
-/// Counts work that an idle cluster does not have. On a busy machine, a late answer causes such work at any time.
+/// Counts work that an idle cluster does not have. On a busy machine, a late answer causes such
+/// work at any time.
 fn other_work(stats: &Stats) -> u64 {
     stats.probes_unanswered_direct + stats.syncs + stats.packets_sent_of(PacketKind::Gossip).packets
 }

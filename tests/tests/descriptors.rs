@@ -1,4 +1,5 @@
-//! Nodes in a process with few file descriptors. The limit belongs to the process, so one test runs the cases in turn.
+//! Nodes in a process with few file descriptors. The limit belongs to the process, so one test runs
+//! the cases in turn.
 #![cfg(unix)]
 
 use std::fs::File;
@@ -44,7 +45,8 @@ async fn bursts_to_many_members_leave_descriptors_free(cluster: &Cluster) {
     for name in members.iter().map(TestNode::name) {
         try_join_all((0..BURST).map(|_| sender.send_reliable(name, "hello"))).await.unwrap();
         try_join_all((0..BURST).map(|_| sender.request(name, "hello", MAX_WAIT))).await.unwrap();
-        // The sockets of the nodes, the kept streams, and the streams of the last burst that are still closing.
+        // The sockets of the nodes, the kept streams, and the streams of the last burst that are
+        // still closing.
         let free = take_free_descriptors().len();
         assert!(free >= LIMIT - 80 - LIMIT / 4 - 2 * BURST, "only {free} descriptors are free");
     }

@@ -1,4 +1,5 @@
-//! Each number and duration of the settings, at its extremes. A node works with it, or returns an error at the start.
+//! Each number and duration of the settings, at its extremes. A node works with it, or returns an
+//! error at the start.
 //!
 //! This test has its own process, because it counts all panics of the process.
 

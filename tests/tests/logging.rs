@@ -226,7 +226,8 @@ async fn the_first_step_to_encryption_causes_no_warning() {
     assert!(lines.is_empty(), "{lines:#?}");
 }
 
-/// At some moments, the member returns during the reload, and the history of its peer removes the old key first.
+/// At some moments, the member returns during the reload, and the history of its peer removes the
+/// old key first.
 #[tokio::test(start_paused = true)]
 async fn a_copied_keyring_file_that_ends_a_lockout_is_not_reported_as_failed() {
     let (log, _guard) = record_log();
@@ -334,7 +335,8 @@ fn is_held(cluster: &Cluster, key: Fingerprint) -> bool {
     cluster.members.keys().any(|i| cluster.held(*i).contains(&key))
 }
 
-/// Replaces a member every 2 s until the condition holds, which it must within a minute after this time.
+/// Replaces a member every 2 s until the condition holds, which it must within a minute after this
+/// time.
 async fn replace_members_until(
     cluster: &mut Cluster,
     due: Instant,

@@ -12,7 +12,8 @@ use tokio::time::{Sleep, sleep};
 #[derive(Debug, Default)]
 pub(crate) struct Acceptor {
     pub(crate) next_listener: usize,
-    /// The delays after errors that do not concern one connection, such as exhausted file descriptors.
+    /// The delays after errors that do not concern one connection, such as exhausted file
+    /// descriptors.
     pub(crate) backoff: Backoff,
     sleeping: Option<Pin<Box<Sleep>>>,
     warnings: RateLimit,

@@ -8,14 +8,15 @@ use memberlist_transport::canonical_addr;
 
 use crate::BindError;
 
-/// The minimum of [`NetConfig::max_packet_bytes`]. Every IPv4 host must accept 576 bytes; this is that size without
-/// the largest IP and UDP headers.
+/// The minimum of [`NetConfig::max_packet_bytes`]. Every IPv4 host must accept 576 bytes; this is
+/// that size without the largest IP and UDP headers.
 const MIN_PACKET_BYTES: usize = 508;
 
 /// The maximum of [`NetConfig::max_packet_bytes`]: the largest UDP payload over IPv4.
 const MAX_PACKET_BYTES: usize = 65_507;
 
-/// The settings of a [`NetTransport`](crate::NetTransport). [`NetConfig::new`] creates them with defaults.
+/// The settings of a [`NetTransport`](crate::NetTransport). [`NetConfig::new`] creates them with
+/// defaults.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NetConfig {
@@ -24,52 +25,59 @@ pub struct NetConfig {
     /// - Port 0 selects a free port. All addresses with port 0 get the same port.
     /// - `[::]` also accepts IPv4 ("dual stack"), unless this list has an IPv4 address too.
     ///
-    /// A packet is sent from the first socket with the IP version of its destination. Sockets on loopback addresses
-    /// are preferred for loopback destinations, and avoided for others. Without a socket of that version the packet
-    /// is not sent.
+    /// A packet is sent from the first socket with the IP version of its destination. Sockets on
+    /// loopback addresses are preferred for loopback destinations, and avoided for others. Without
+    /// a socket of that version the packet is not sent.
     pub bind_addrs: Vec<SocketAddr>,
 
     /// The address at which other nodes reach this node. Port 0 stands for the bound port.
     ///
     /// Set it behind NAT or a port mapping, and on a machine with several networks.
     ///
-    /// Default `None`: the first of `bind_addrs`. If that is a wildcard such as `0.0.0.0`, the transport chooses an
-    /// address of this machine by the rules of [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr). It
-    /// chooses again when the machine's addresses change.
+    /// Default `None`: the first of `bind_addrs`. If that is a wildcard such as `0.0.0.0`, the
+    /// transport chooses an address of this machine by the rules of
+    /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr). It chooses again when the
+    /// machine's addresses change.
     pub advertise_addr: Option<SocketAddr>,
 
-    /// The requested size in bytes of each UDP socket's receive buffer. Default 2 MiB, as in Go memberlist.
+    /// The requested size in bytes of each UDP socket's receive buffer. Default 2 MiB, as in Go
+    /// memberlist.
     ///
-    /// The system may give less; the limit of Linux is `net.core.rmem_max`. A refused size is halved until it is
-    /// accepted. See [`NetTransport::udp_recv_buffer_bytes`](crate::NetTransport::udp_recv_buffer_bytes).
+    /// The system may give less; the limit of Linux is `net.core.rmem_max`. A refused size is
+    /// halved until it is accepted. See
+    /// [`NetTransport::udp_recv_buffer_bytes`](crate::NetTransport::udp_recv_buffer_bytes).
     ///
-    /// If lower, bursts may be lost before they are read, and live members may be suspected. If higher, the kernel
-    /// uses more memory, and an overloaded node handles older updates.
+    /// If lower, bursts may be lost before they are read, and live members may be suspected. If
+    /// higher, the kernel uses more memory, and an overloaded node handles older updates.
     pub udp_recv_buffer_bytes: usize,
 
     /// The requested size in bytes of each UDP socket's send buffer. Default 2 MiB.
     ///
-    /// If lower, bursts of gossip may be dropped. [`NetStats::packets_dropped_busy`](crate::NetStats) counts them.
+    /// If lower, bursts of gossip may be dropped.
+    /// [`NetStats::packets_dropped_busy`](crate::NetStats) counts them.
     pub udp_send_buffer_bytes: usize,
 
-    /// The largest packet in bytes that this node sends, 508 to 65,507. It receives larger ones too.
+    /// The largest packet in bytes that this node sends, 508 to 65,507. It receives larger ones
+    /// too.
     ///
-    /// Packets above 1,232 bytes are only sent for messages that need them, and the node checks whether they arrive;
-    /// see [`Transport::safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
+    /// Packets above 1,232 bytes are only sent for messages that need them, and the node checks
+    /// whether they arrive; see
+    /// [`Transport::safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
     ///
-    /// Default 1400, as in Go memberlist. This fits an Ethernet frame, with room for the headers of a tunnel.
+    /// Default 1400, as in Go memberlist. This fits an Ethernet frame, with room for the headers of
+    /// a tunnel.
     ///
-    /// If lower, the same updates need more packets. If higher, IP fragments packets. One lost fragment loses the
-    /// packet, and some networks drop all fragments.
+    /// If lower, the same updates need more packets. If higher, IP fragments packets. One lost
+    /// fragment loses the packet, and some networks drop all fragments.
     pub max_packet_bytes: usize,
 
     /// The maximum number of open streams that peers opened, at least 1. Default 1024.
     ///
-    /// A stream counts until it is dropped. A further stream is accepted and closed at once, so that its peer does
-    /// not wait, and is counted.
+    /// A stream counts until it is dropped. A further stream is accepted and closed at once, so
+    /// that its peer does not wait, and is counted.
     ///
-    /// If lower, push/pulls of a large cluster may be refused. If higher, a flood of connections may use all file
-    /// descriptors.
+    /// If lower, push/pulls of a large cluster may be refused. If higher, a flood of connections
+    /// may use all file descriptors.
     pub max_inbound_streams: usize,
 
     /// How long a read may wait for data, on any stream. Default 60 s.
@@ -77,30 +85,34 @@ pub struct NetConfig {
     /// The time runs from the first read that waits. After it, the read fails with
     /// [`TimedOut`](std::io::ErrorKind::TimedOut).
     ///
-    /// The protocol has shorter deadlines for each kind of stream; this one covers the rest. If lower, push/pulls may
-    /// fail on slow links. If higher, silent peers hold their streams for longer.
+    /// The protocol has shorter deadlines for each kind of stream; this one covers the rest. If
+    /// lower, push/pulls may fail on slow links. If higher, silent peers hold their streams for
+    /// longer.
     pub read_timeout: Duration,
 
-    /// How long a write may wait for buffer space, on any stream. Default 60 s. It works like `read_timeout`.
+    /// How long a write may wait for buffer space, on any stream. Default 60 s. It works like
+    /// `read_timeout`.
     pub write_timeout: Duration,
 
     /// How long a stream that a peer opened may exist. Default 5 minutes. `None` sets no limit.
     ///
     /// Later reads and writes fail with [`TimedOut`](std::io::ErrorKind::TimedOut).
     ///
-    /// If lower, transfers of large states may be cut off. If higher, a peer that sends single bytes holds a stream
-    /// for that long.
+    /// If lower, transfers of large states may be cut off. If higher, a peer that sends single
+    /// bytes holds a stream for that long.
     ///
-    /// Requests share a stream for a minute, and its end interrupts them. So a value below 2 minutes causes a warning.
+    /// Requests share a stream for a minute, and its end interrupts them. So a value below 2
+    /// minutes causes a warning.
     pub stream_timeout: Option<Duration>,
 
-    /// The networks from which packets and streams are accepted. Packets and streams from other networks are dropped
-    /// and counted.
+    /// The networks from which packets and streams are accepted. Packets and streams from other
+    /// networks are dropped and counted.
     ///
-    /// Default `None`, which accepts all. An empty list accepts none. Outgoing packets and streams are not limited.
+    /// Default `None`, which accepts all. An empty list accepts none. Outgoing packets and streams
+    /// are not limited.
     ///
-    /// Go memberlist's `CIDRsAllowed` checks the addresses of members instead. This setting checks the source of each
-    /// packet and stream.
+    /// Go memberlist's `CIDRsAllowed` checks the addresses of members instead. This setting checks
+    /// the source of each packet and stream.
     pub allowed: Option<Vec<IpNet>>,
 }
 
@@ -121,7 +133,8 @@ impl NetConfig {
         }
     }
 
-    /// Returns whether packets and streams from this address are accepted, by [`allowed`](Self::allowed).
+    /// Returns whether packets and streams from this address are accepted, by
+    /// [`allowed`](Self::allowed).
     pub fn allows(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         match &self.allowed {

@@ -3,7 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-/// The reason why [`NetTransport::bind`](crate::NetTransport::bind) failed. All sockets are closed again.
+/// The reason why [`NetTransport::bind`](crate::NetTransport::bind) failed. All sockets are closed
+/// again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -48,7 +49,8 @@ pub enum BindError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// No port for port 0 was found. Each port that was tried was in use for another protocol or address.
+    /// No port for port 0 was found. Each port that was tried was in use for another protocol or
+    /// address.
     #[error(
         "found no port that is free for both UDP and TCP on all addresses in {attempts} attempts: {last}"
     )]
@@ -58,7 +60,8 @@ pub enum BindError {
         /// The error of the last attempt.
         last: Box<BindError>,
     },
-    /// The system did not list its interfaces, so no address to advertise could be chosen for a wildcard.
+    /// The system did not list its interfaces, so no address to advertise could be chosen for a
+    /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),
 }

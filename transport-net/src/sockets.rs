@@ -84,7 +84,8 @@ impl Sockets {
         Ok(sockets)
     }
 
-    /// Returns the socket for a destination, and the destination in the form that the socket accepts.
+    /// Returns the socket for a destination, and the destination in the form that the socket
+    /// accepts.
     pub(crate) fn towards(&self, to: SocketAddr) -> Option<(&Udp, SocketAddr)> {
         let at = choose(self.udp.iter().map(|udp| udp.local), to)?;
         let udp = &self.udp[at];
@@ -119,8 +120,8 @@ fn choose(locals: impl Iterator<Item = Local>, to: SocketAddr) -> Option<usize> 
         .map(|(at, _)| at)
 }
 
-/// Returns the destination in the form that the socket accepts. An IPv6 socket accepts IPv4 destinations in mapped form
-/// only.
+/// Returns the destination in the form that the socket accepts. An IPv6 socket accepts IPv4
+/// destinations in mapped form only.
 fn native_form(local: Local, to: SocketAddr) -> SocketAddr {
     match to {
         SocketAddr::V4(v4) if local.addr.is_ipv6() => {
@@ -157,7 +158,8 @@ mod tests {
         assert_eq!(chosen(&two, "127.0.0.1:2"), Some(0));
         assert_eq!(chosen(&two, "10.0.0.9:2"), Some(1));
         assert_eq!(chosen(&["10.0.0.1:1", "127.0.0.1:1"], "127.0.0.9:2"), Some(1));
-        // The only socket is used even if it does not fit. The system decides, and its error is reported.
+        // The only socket is used even if it does not fit. The system decides, and its error is
+        // reported.
         assert_eq!(chosen(&["127.0.0.1:1"], "10.0.0.9:2"), Some(0));
         assert_eq!(chosen(&["0.0.0.0:1"], "127.0.0.1:2"), Some(0));
     }

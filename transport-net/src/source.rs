@@ -1,7 +1,8 @@
 //! The source address of packets.
 //!
-//! A socket on a wildcard address sends from the address that the route prefers. Members drop acks from any address but
-//! the advertised one, so each packet names its source. Only Linux is supported.
+//! A socket on a wildcard address sends from the address that the route prefers. Members drop acks
+//! from any address but the advertised one, so each packet names its source. Only Linux is
+//! supported.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -120,8 +120,8 @@ fn poll_listeners(
 
 async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     let tcp = descriptors::with_reclaim(|| TcpStream::connect(to)).await?;
-    // A dial to a local port without a listener can get that very port as its source. TCP then connects the socket to
-    // itself.
+    // A dial to a local port without a listener can get that very port as its source. TCP then
+    // connects the socket to itself.
     if tcp.local_addr()? == tcp.peer_addr()? {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }

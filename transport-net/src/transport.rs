@@ -22,28 +22,34 @@ use crate::sockets::Sockets;
 use crate::stats::Counters;
 use crate::{BindError, NetConfig, NetStats};
 
-/// The packet size that every path carries: the minimum MTU of IPv6, 1,280 bytes, without the IPv6 and UDP headers.
+/// The packet size that every path carries: the minimum MTU of IPv6, 1,280 bytes, without the IPv6
+/// and UDP headers.
 const SAFE_PACKET_BYTES: usize = 1280 - 40 - 8;
 
 /// A stream of [`NetTransport`]: a TCP connection with timeouts.
 ///
-/// The limits are [`read_timeout`](NetConfig::read_timeout) and [`write_timeout`](NetConfig::write_timeout), and
-/// [`stream_timeout`](NetConfig::stream_timeout) if the peer opened the stream.
+/// The limits are [`read_timeout`](NetConfig::read_timeout) and
+/// [`write_timeout`](NetConfig::write_timeout), and [`stream_timeout`](NetConfig::stream_timeout)
+/// if the peer opened the stream.
 pub type NetStream = TimedStream<TcpStream>;
 
 /// Carries packets over UDP and streams over TCP, on one port.
 ///
-/// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a choice:
+/// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a
+/// choice:
 ///
 /// - **A full send buffer**: a packet waits up to 20 ms for room. Then it is dropped, counted in
-///   [`NetStats::packets_dropped_busy`], and reported as sent, since an error would count against the peer.
-///   The same applies at once if the system reports a full send queue (`ENOBUFS`), as macOS does.
-/// - **Receiving** reads the sockets in turn. Errors that only report the loss of an earlier packet are counted and
-///   skipped. A packet that fills the buffer to its last byte may be truncated, so it is dropped, unless the buffer
-///   has 65,535 bytes or more.
-/// - **Accepting** never returns [`RecvError::Io`]. Errors of one connection are counted and skipped. After other
-///   errors, such as exhausted file descriptors, it backs off for 5 ms, and doubles the backoff each time up to 1 s.
-/// - **Close** closes the sockets before it returns. Dropping the transport does the same. Open streams stay open.
+///   [`NetStats::packets_dropped_busy`], and reported as sent, since an error would count against
+///   the peer. The same applies at once if the system reports a full send queue (`ENOBUFS`), as
+///   macOS does.
+/// - **Receiving** reads the sockets in turn. Errors that only report the loss of an earlier packet
+///   are counted and skipped. A packet that fills the buffer to its last byte may be truncated, so
+///   it is dropped, unless the buffer has 65,535 bytes or more.
+/// - **Accepting** never returns [`RecvError::Io`]. Errors of one connection are counted and
+///   skipped. After other errors, such as exhausted file descriptors, it backs off for 5 ms, and
+///   doubles the backoff each time up to 1 s.
+/// - **Close** closes the sockets before it returns. Dropping the transport does the same. Open
+///   streams stay open.
 ///
 /// Call its methods within the tokio runtime in which it was bound.
 pub struct NetTransport {
@@ -104,13 +110,14 @@ impl NetTransport {
 
     /// Returns the size in bytes of the smallest UDP receive buffer, as the system reports it.
     ///
-    /// Linux reports twice the usable size. If it is much less than [`NetConfig::udp_recv_buffer_bytes`], bursts may
-    /// be lost.
+    /// Linux reports twice the usable size. If it is much less than
+    /// [`NetConfig::udp_recv_buffer_bytes`], bursts may be lost.
     pub fn udp_recv_buffer_bytes(&self) -> usize {
         self.shared.udp_recv_buffer_bytes
     }
 
-    /// Returns whether packets and streams from this address are accepted, by [`NetConfig::allowed`].
+    /// Returns whether packets and streams from this address are accepted, by
+    /// [`NetConfig::allowed`].
     pub fn allows(&self, ip: IpAddr) -> bool {
         self.shared.config.allows(ip)
     }
@@ -210,8 +217,8 @@ impl Transport for NetTransport {
     }
 }
 
-/// The state that concurrent calls share. A call holds the read lock of the sockets for one system call, and never
-/// across an await. So `close` can take the sockets at any time.
+/// The state that concurrent calls share. A call holds the read lock of the sockets for one system
+/// call, and never across an await. So `close` can take the sockets at any time.
 pub(crate) struct Shared {
     pub(crate) config: NetConfig,
     pub(crate) advertised: AdvertisedAddr,
@@ -241,7 +248,8 @@ impl Shared {
         drop(sockets);
         self.closed.send_replace(true);
 
-        // Waiting callers store their wakers under the read lock, so no waker can be added after this point.
+        // Waiting callers store their wakers under the read lock, so no waker can be added after
+        // this point.
         let wakers = [lock(&self.recv_waker).take(), lock(&self.acceptor).waker.take()];
         for waker in wakers.into_iter().flatten() {
             waker.wake();

@@ -18,8 +18,8 @@ use crate::sockets::Udp;
 use crate::source::try_send;
 use crate::transport::{Shared, keep_waker, read};
 
-/// How long a packet waits for room in the socket's buffer. A burst takes less, unless the machine is overloaded.
-/// Then the packet is dropped, since gossip repeats updates.
+/// How long a packet waits for room in the socket's buffer. A burst takes less, unless the machine
+/// is overloaded. Then the packet is dropped, since gossip repeats updates.
 const MAX_BUFFER_WAIT: Duration = Duration::from_millis(20);
 
 /// The largest UDP payload. A buffer of this size truncates no packet.
@@ -51,8 +51,8 @@ impl Shared {
 
     async fn send_when_room(&self, to: SocketAddr, packet: &[u8]) -> Result<(), SendError> {
         let sending = async {
-            // One sender waits at a time, since each socket keeps one waker only. The semaphore is never closed, so
-            // there is no error.
+            // One sender waits at a time, since each socket keeps one waker only. The semaphore is
+            // never closed, so there is no error.
             let _turn = self.send_turn.acquire().await;
             poll_fn(|cx| {
                 match self.with_socket(to, |udp, to| self.poll_send(cx, udp, packet, to)) {
@@ -140,7 +140,8 @@ impl Shared {
         let first = self.next_udp.load(Ordering::Relaxed);
         for at in (first..first + count).map(|at| at % count) {
             if let Poll::Ready(received) = self.poll_recv_from(&sockets.udp[at].socket, cx, buf) {
-                // The next call continues with the next socket, so that a busy socket does not block the others.
+                // The next call continues with the next socket, so that a busy socket does not
+                // block the others.
                 self.next_udp.store(at + 1, Ordering::Relaxed);
                 return Poll::Ready(received.map_err(RecvError::Io));
             }

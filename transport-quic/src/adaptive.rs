@@ -1,7 +1,8 @@
 //! CUBIC that ignores random losses.
 //!
-//! A congested path fills its queue before it drops packets. So a loss counts as random if recent round trips show no queue.
-//! A policer drops packets without any queue, so only a small share of the bytes may count as randomly lost.
+//! A congested path fills its queue before it drops packets. So a loss counts as random if recent
+//! round trips show no queue. A policer drops packets without any queue, so only a small share of
+//! the bytes may count as randomly lost.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -13,9 +14,11 @@ use quinn_proto::RttEstimator;
 use crate::flow_control::STREAM_WINDOW_BYTES;
 use crate::route::Route;
 
-/// The delivered bytes that earn one byte of credit. The controller thus ignores up to 1.7 % of loss.
+/// The delivered bytes that earn one byte of credit. The controller thus ignores up to 1.7 % of
+/// loss.
 const DELIVERED_PER_CREDIT: u64 = 60;
-/// The lost bytes that can be ignored in a row: four datagrams. With more, a flow takes over 75 % of a policer beside CUBIC.
+/// The lost bytes that can be ignored in a row: four datagrams. With more, a flow takes over 75 %
+/// of a policer beside CUBIC.
 const MAX_CREDIT_BYTES: u64 = 6_000;
 
 #[derive(Clone)]
@@ -43,7 +46,8 @@ impl Adaptive {
     ) {
         self.route.note_round_trip(now, rtt, min_rtt, app_limited);
 
-        // The peer delays the acknowledgement of a lone packet. On an idle connection, that delay is no sign of a queue.
+        // The peer delays the acknowledgement of a lone packet. On an idle connection, that delay
+        // is no sign of a queue.
         let is_idle = app_limited && self.window() <= self.initial_window();
         if self.route.is_prompt(rtt) || is_idle {
             self.no_queue_until = now + self.route.min_rtt() / 2;
@@ -82,7 +86,8 @@ impl Controller for Adaptive {
         let is_random = !is_persistent && self.is_random_loss(now, lost_bytes);
         self.credit_bytes = self.credit_bytes.saturating_sub(lost_bytes);
 
-        // A stream cannot use a larger window, so further growth would only delay the reaction to congestion.
+        // A stream cannot use a larger window, so further growth would only delay the reaction to
+        // congestion.
         let is_window_ample = self.window() > u64::from(STREAM_WINDOW_BYTES);
         if !is_random || is_window_ample {
             self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);

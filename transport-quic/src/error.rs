@@ -10,7 +10,8 @@ use quinn::{ConnectError, ConnectionClose, ConnectionError, TransportErrorCode, 
 
 use crate::{TlsError, raw_keys};
 
-/// The reason why [`QuicTransport::bind`](crate::QuicTransport::bind) failed. The socket is closed again.
+/// The reason why [`QuicTransport::bind`](crate::QuicTransport::bind) failed. The socket is closed
+/// again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -44,7 +45,8 @@ pub enum BindError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The operating system refused the TCP port that [`shows_crashes`](crate::QuicConfig::shows_crashes) needs.
+    /// The operating system refused the TCP port that
+    /// [`shows_crashes`](crate::QuicConfig::shows_crashes) needs.
     #[error("could not bind tcp {addr}, which `shows_crashes` needs: {source}")]
     CrashPort {
         /// The address to bind.
@@ -52,19 +54,22 @@ pub enum BindError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The system did not list its interfaces, so no address to advertise could be chosen for a wildcard.
+    /// The system did not list its interfaces, so no address to advertise could be chosen for a
+    /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),
 }
 
-/// The reason why one side closed a connection. It is sent as the application error code of CONNECTION_CLOSE.
+/// The reason why one side closed a connection. It is sent as the application error code of
+/// CONNECTION_CLOSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CloseCode {
     /// The transport was closed.
     Closed = 0,
     /// Another connection with the same peer is used instead.
     Replaced = 1,
-    /// The connection was unused, and the node has released it or has reached the limit of connections.
+    /// The connection was unused, and the node has released it or has reached the limit of
+    /// connections.
     Evicted = 2,
     /// The limit of connections was reached, in total or for this source.
     TooMany = 3,
@@ -237,14 +242,15 @@ fn is_rejection(error: &ConnectionError) -> bool {
     }
 }
 
-/// Returns whether the peer has given up a connection, because its handshake took too long, another attempt was
-/// faster, or the peer's process has exited.
+/// Returns whether the peer has given up a connection, because its handshake took too long, another
+/// attempt was faster, or the peer's process has exited.
 pub(crate) fn is_abandoned(error: &ConnectionError) -> bool {
     match error {
         // quinn also sends this code for a connection that is dropped.
         ConnectionError::ApplicationClosed(close) => close.error_code == CloseCode::Closed.code(),
         ConnectionError::Reset => true,
-        // QUIC hides the application's close code until the handshake is complete (RFC 9000 section 10.2.3).
+        // QUIC hides the application's close code until the handshake is complete (RFC 9000 section
+        // 10.2.3).
         _ => is_closed_with(error, TransportErrorCode::APPLICATION_ERROR),
     }
 }
@@ -287,7 +293,8 @@ pub(crate) fn describe(error: &ConnectionError) -> String {
     }
 }
 
-/// Formats a close frame. An attacker may have written its reason, since it can arrive before the peer is verified.
+/// Formats a close frame. An attacker may have written its reason, since it can arrive before the
+/// peer is verified.
 fn single_line(close: &ConnectionClose) -> String {
     let single_line = |char: char| if char.is_control() { ' ' } else { char };
     close.to_string().chars().map(single_line).collect()

@@ -1,6 +1,8 @@
-//! Properties of the parsers, for the fuzz target `quic` and for the tests below. This is not a stable API.
+//! Properties of the parsers, for the fuzz target `quic` and for the tests below. This is not a
+//! stable API.
 //!
-//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted the bytes.
+//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted
+//! the bytes.
 
 use std::net::SocketAddr;
 

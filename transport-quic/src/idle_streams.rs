@@ -1,11 +1,12 @@
 //! TCP connections that show the exit of a process.
 //!
-//! When a process exits, the kernel closes its TCP connections, but sends nothing for its UDP socket. So a node with
-//! [`shows_crashes`](crate::QuicConfig::shows_crashes) also listens on the TCP port with the number of its UDP port. An
-//! idle stream is a TCP connection to that port. The peers agree on it over QUIC, so only authenticated peers can
-//! open one:
+//! When a process exits, the kernel closes its TCP connections, but sends nothing for its UDP
+//! socket. So a node with [`shows_crashes`](crate::QuicConfig::shows_crashes) also listens on the
+//! TCP port with the number of its UDP port. An idle stream is a TCP connection to that port. The
+//! peers agree on it over QUIC, so only authenticated peers can open one:
 //!
-//! 1. The dialling side sends a byte on its QUIC stream. The accepting side answers with a random token.
+//! 1. The dialling side sends a byte on its QUIC stream. The accepting side answers with a random
+//!    token.
 //! 2. The dialling side connects to the TCP port and sends the token.
 
 use std::collections::HashMap;
@@ -65,8 +66,8 @@ impl IdleListener {
         lock(&self.expected).clear();
     }
 
-    /// Accepts connections until the listener is closed. The caller must drop this future then, since the close does
-    /// not wake it.
+    /// Accepts connections until the listener is closed. The caller must drop this future then,
+    /// since the close does not wake it.
     pub(crate) async fn run(self: Arc<Self>) {
         while let Some(accepted) = poll_fn(|cx| self.poll_accept(cx)).await {
             let Ok(stream) = accepted else {

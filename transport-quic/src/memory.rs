@@ -32,7 +32,8 @@ impl MemoryHost {
 }
 
 impl crate::QuicConfig {
-    /// Creates settings without certificates, whose datagrams are the packets of `host`. This is not a stable API.
+    /// Creates settings without certificates, whose datagrams are the packets of `host`. This is
+    /// not a stable API.
     #[cfg(feature = "in-memory")]
     #[doc(hidden)]
     pub fn in_memory(

@@ -1,6 +1,7 @@
 //! TLS without certificates: the accepting side presents a new raw public key (RFC 7250).
 //!
-//! Such a handshake encrypts the connection, but authenticates no peer. The [key proof](crate::key_proof) does that.
+//! Such a handshake encrypts the connection, but authenticates no peer. The
+//! [key proof](crate::key_proof) does that.
 
 use std::sync::Arc;
 
@@ -13,13 +14,15 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, Signature
 
 use crate::{TlsConfig, TlsError};
 
-/// The application protocol of this mode. Nodes with certificates do not offer it, so the two modes never connect.
+/// The application protocol of this mode. Nodes with certificates do not offer it, so the two modes
+/// never connect.
 pub(crate) const ALPN: &[u8] = b"memberlist-key/1";
 
 /// The bytes of an Ed25519 key in PKCS #8 before its 32 secret ones (RFC 8410 section 7).
 const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
-/// Returns the configurations of both sides with a new key pair. All other settings are those of `empty`.
+/// Returns the configurations of both sides with a new key pair. All other settings are those of
+/// `empty`.
 pub(crate) fn configs(empty: &TlsConfig) -> Result<(ServerConfig, ClientConfig), TlsError> {
     let mut server = ServerConfig::clone(empty.server());
     let provider = Arc::clone(server.crypto_provider());

@@ -1,4 +1,5 @@
-//! The backoff after errors of the UDP socket. quinn would close its endpoint at the first error, so it gets none.
+//! The backoff after errors of the UDP socket. quinn would close its endpoint at the first error,
+//! so it gets none.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -1,11 +1,13 @@
 //! The shortest round trip of a connection's current route.
 //!
-//! quinn's minimum never rises, so a longer route would look like a permanent queue. The queue of other flows varies, and
-//! a route does not. So steady, slow round trips on an idle connection become the new minimum.
+//! quinn's minimum never rises, so a longer route would look like a permanent queue. The queue of
+//! other flows varies, and a route does not. So steady, slow round trips on an idle connection
+//! become the new minimum.
 
 use std::time::{Duration, Instant};
 
-/// The time and the number of samples for which an idle connection must be slow before its route counts as longer.
+/// The time and the number of samples for which an idle connection must be slow before its route
+/// counts as longer.
 const RENEWAL_TIME: Duration = Duration::from_secs(10);
 const RENEWAL_SAMPLES: u32 = 4;
 /// The longest time for which a peer delays an acknowledgement.
@@ -50,7 +52,8 @@ impl Route {
 
     /// Returns whether a round trip shows that the path has no queue.
     ///
-    /// A renewed minimum may include the standing queue of other flows, so it gets a smaller margin.
+    /// A renewed minimum may include the standing queue of other flows, so it gets a smaller
+    /// margin.
     pub(crate) fn is_prompt(&self, rtt: Duration) -> bool {
         rtt <= self.min_ever * 5 / 4 || rtt <= self.renewed_min * 33 / 32
     }
@@ -82,7 +85,8 @@ impl Route {
 mod tests {
     use super::*;
 
-    /// Returns the minimum after one sample each second, in milliseconds. The first route has 100 ms.
+    /// Returns the minimum after one sample each second, in milliseconds. The first route has
+    /// 100 ms.
     fn minimum_after(samples: &[u64], is_idle: bool) -> u128 {
         let first = Duration::from_millis(100);
         let mut route = Route::default();

@@ -1,4 +1,5 @@
-//! The UDP socket below QUIC. It counts datagrams, including those that are not QUIC, and can be closed early.
+//! The UDP socket below QUIC. It counts datagrams, including those that are not QUIC, and can be
+//! closed early.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -27,19 +28,21 @@ const QUIC_VERSION_1: [u8; 4] = [0, 0, 0, 1];
 const FULL_DATAGRAM_BYTES: usize = 1200;
 /// The surplus of full datagrams from which connections send batches.
 ///
-/// quinn keeps a buffer of 14 kB for each connection that has once sent a batch. A push/pull of a few datagrams gains
-/// nothing from that buffer.
+/// quinn keeps a buffer of 14 kB for each connection that has once sent a batch. A push/pull of a
+/// few datagrams gains nothing from that buffer.
 const BATCHES_FROM_SURPLUS: usize = 32;
-/// The limit of the surplus, so that the batches of an idle node end about a minute after a large transfer.
+/// The limit of the surplus, so that the batches of an idle node end about a minute after a large
+/// transfer.
 const MAX_SURPLUS: usize = 256;
 
 /// A UDP socket that can be closed while it is shared.
 ///
-/// The endpoint and all connections share it, and some outlive the transport. After the close, nothing is received or
-/// sent.
+/// The endpoint and all connections share it, and some outlive the transport. After the close,
+/// nothing is received or sent.
 pub(crate) struct Socket {
     udp: RwLock<Option<Arc<UdpSocket>>>,
-    /// The features that the system supports on this socket. Segmentation offload is disabled at its first error.
+    /// The features that the system supports on this socket. Segmentation offload is disabled at
+    /// its first error.
     state: UdpSocketState,
     local: SocketAddr,
     /// How many more full datagrams than short ones were sent recently.
@@ -68,7 +71,8 @@ impl Socket {
         self.udp.write().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// Locks the socket. The lock is held while datagrams are received or sent, so the port is free after `close`.
+    /// Locks the socket. The lock is held while datagrams are received or sent, so the port is free
+    /// after `close`.
     fn udp(&self) -> RwLockReadGuard<'_, Option<Arc<UdpSocket>>> {
         self.udp.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -76,7 +80,8 @@ impl Socket {
     /// Sends datagrams of one size in one call, or one by one if the system refuses that.
     ///
     /// # Errors
-    /// Returns only [`WouldBlock`](io::ErrorKind::WouldBlock). After other errors, QUIC repeats the lost data.
+    /// Returns only [`WouldBlock`](io::ErrorKind::WouldBlock). After other errors, QUIC repeats the
+    /// lost data.
     fn send(&self, udp: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
         let Some(segment_size) = transmit.segment_size else {
             return self.state.send(udp.into(), transmit);
@@ -100,9 +105,10 @@ impl Socket {
 
     /// Receives the waiting datagrams, and returns how many buffers they fill.
     ///
-    /// Linux leaves a buffer unused if the socket is empty, or if an error interrupts the call. This socket is not connected and
-    /// does not set `IP_RECVERR`, so the network causes no errors. After such a batch, the socket counts as not readable, which
-    /// saves a call that would find nothing.
+    /// Linux leaves a buffer unused if the socket is empty, or if an error interrupts the call.
+    /// This socket is not connected and does not set `IP_RECVERR`, so the network causes no errors.
+    /// After such a batch, the socket counts as not readable, which saves a call that would find
+    /// nothing.
     fn receive(
         &self,
         udp: &UdpSocket,
@@ -128,7 +134,8 @@ impl Socket {
         self.counters.udp_bytes_sent.add(len);
         self.counters.udp_datagrams_sent.add(datagrams);
 
-        // Concurrent senders can lose an update, which only moves the start or the end of the batches.
+        // Concurrent senders can lose an update, which only moves the start or the end of the
+        // batches.
         let surplus = match self.surplus.load(Ordering::Relaxed) {
             surplus if segment >= FULL_DATAGRAM_BYTES => (surplus + datagrams).min(MAX_SURPLUS),
             surplus => surplus.saturating_sub(datagrams),
@@ -150,7 +157,8 @@ impl Socket {
     }
 }
 
-/// Returns whether a datagram looks like a packet of QUIC version 1. Its connection is checked later.
+/// Returns whether a datagram looks like a packet of QUIC version 1. Its connection is checked
+/// later.
 fn may_be_quic(datagram: &[u8]) -> bool {
     match datagram {
         [first, ..] if first & FIXED_BIT == 0 => false,
@@ -251,8 +259,9 @@ impl AsyncUdpSocket for Socket {
 
 /// Creates connection IDs that this node can recognize.
 ///
-/// A packet with an unknown ID is counted and gets no answer. With a persistent key, the node also recognizes its IDs
-/// from before a restart, and answers them with a stateless reset (RFC 9000 section 10.3).
+/// A packet with an unknown ID is counted and gets no answer. With a persistent key, the node also
+/// recognizes its IDs from before a restart, and answers them with a stateless reset (RFC 9000
+/// section 10.3).
 pub(crate) struct CountingIds {
     inner: HashedConnectionIdGenerator,
     counters: Arc<Counters>,
@@ -301,8 +310,8 @@ mod tests {
         for datagram in foreign {
             assert!(!may_be_quic(datagram), "{datagram:?}");
         }
-        // A plain memberlist packet starts like a QUIC packet with a short header. Its connection ID is checked
-        // later.
+        // A plain memberlist packet starts like a QUIC packet with a short header. Its connection
+        // ID is checked later.
         let quic: [&[u8]; 3] = [&[0xc0, 0, 0, 0, 1, 8], &[0x40, 1, 2, 3], b"M"];
         for datagram in quic {
             assert!(may_be_quic(datagram), "{datagram:?}");

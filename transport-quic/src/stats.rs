@@ -6,7 +6,8 @@ use std::time::Duration;
 use memberlist_transport::EcoString;
 
 memberlist_transport::counters! {
-    /// Counts since the transport was bound. [`QuicTransport::stats`](crate::QuicTransport::stats) returns them.
+    /// Counts since the transport was bound. [`QuicTransport::stats`](crate::QuicTransport::stats)
+    /// returns them.
     pub struct QuicStats, live: Counters {
         /// Packets passed to QUIC as datagrams.
         packets_sent,
@@ -22,14 +23,16 @@ memberlist_transport::counters! {
         packets_dropped_too_large,
         /// Packets dropped while they waited for a connection.
         ///
-        /// Reasons: too many packets were waiting, no connection was ready within 1 s, the peer had another name than
-        /// expected, too many dials were in progress, or the connection ended at that moment.
+        /// Reasons: too many packets were waiting, no connection was ready within 1 s, the peer had
+        /// another name than expected, too many dials were in progress, or the connection ended at
+        /// that moment.
         packets_dropped_waiting,
         /// Packets dropped because the connection's send buffer was full.
         packets_dropped_busy,
         /// Packets not sent because the peer is unreachable or has another name.
         packets_send_errors,
-        /// Packets of zero bytes, both received and to be sent. Peers send them to check that this node answers.
+        /// Packets of zero bytes, both received and to be sent. Peers send them to check that this
+        /// node answers.
         packets_dropped_empty,
         /// Received packets dropped because they exceeded the caller's buffer.
         packets_dropped_unfit,
@@ -46,14 +49,14 @@ memberlist_transport::counters! {
         streams_open_errors,
         /// Streams opened by peers and returned to the caller.
         streams_accepted,
-        /// Streams of peers refused because [`max_inbound_streams`](crate::QuicConfig::max_inbound_streams) were
-        /// open.
+        /// Streams of peers refused because
+        /// [`max_inbound_streams`](crate::QuicConfig::max_inbound_streams) were open.
         streams_dropped_over_limit,
         /// Streams of peers refused because their connection was revoked after a
         /// [`reload`](crate::QuicTransport::reload).
         streams_dropped_revoked,
-        /// TCP connections of peers refused because they did not belong to an expected idle stream, or because too many
-        /// were new. See [`shows_crashes`](crate::QuicConfig::shows_crashes).
+        /// TCP connections of peers refused because they did not belong to an expected idle stream,
+        /// or because too many were new. See [`shows_crashes`](crate::QuicConfig::shows_crashes).
         idle_streams_refused,
         /// Streams on which a read, a write or the whole stream timed out.
         streams_timed_out,
@@ -61,37 +64,39 @@ memberlist_transport::counters! {
         connections_dialled,
         /// Dials that failed or timed out.
         dials_failed,
-        /// Dials for packets that waited for others to finish. Two dials of each kind start at a time: first
-        /// contacts, peers whose last dial failed, and peers with a connection.
+        /// Dials for packets that waited for others to finish. Two dials of each kind start at a
+        /// time: first contacts, peers whose last dial failed, and peers with a connection.
         dials_delayed,
         /// Connections dialled by peers.
         connections_accepted,
-        /// Failed handshakes of peers: the certificate was missing or rejected, no key was proved, or the peer is not a
-        /// node of memberlist.
+        /// Failed handshakes of peers: the certificate was missing or rejected, no key was proved,
+        /// or the peer is not a node of memberlist.
         handshakes_failed,
-        /// Handshakes of peers that exceeded [`handshake_timeout`](crate::QuicConfig::handshake_timeout), or that the
-        /// peer gave up.
+        /// Handshakes of peers that exceeded
+        /// [`handshake_timeout`](crate::QuicConfig::handshake_timeout), or that the peer gave up.
         handshakes_timed_out,
         /// Handshakes of peers that were ignored or dropped because too many were in progress.
         handshakes_dropped_over_limit,
         /// Handshakes of peers that had to confirm their address first.
         retries_sent,
-        /// Connections of peers refused because the limit was reached, in total or for their source.
+        /// Connections of peers refused because the limit was reached, in total or for their
+        /// source.
         connections_refused_over_limit,
-        /// Connections refused, and packets and streams not sent, because the certificate's name was missing or
-        /// unexpected.
+        /// Connections refused, and packets and streams not sent, because the certificate's name
+        /// was missing or unexpected.
         names_refused,
         /// Connections closed to make room for others.
         connections_evicted,
-        /// Unused connections closed after a join, because their peers are not partners of this node.
+        /// Unused connections closed after a join, because their peers are not partners of this
+        /// node.
         connections_released,
-        /// Connections closed because a [`reload`](crate::QuicTransport::reload) removed the CA of the peer's
-        /// certificate, or because that certificate has expired since.
+        /// Connections closed because a [`reload`](crate::QuicTransport::reload) removed the CA of
+        /// the peer's certificate, or because that certificate has expired since.
         connections_revoked,
         /// Connections replaced by another one with the same peer.
         connections_replaced,
-        /// Peers that reported their restart with a stateless reset. Restarted peers that were detected by missing
-        /// answers count as `connections_replaced`.
+        /// Peers that reported their restart with a stateless reset. Restarted peers that were
+        /// detected by missing answers count as `connections_replaced`.
         peers_restarted,
         /// Peers that continued a connection from another address.
         migrations,
@@ -103,13 +108,14 @@ memberlist_transport::counters! {
         udp_datagrams_received,
         /// Bytes of `udp_datagrams_received`.
         udp_bytes_received,
-        /// Received UDP datagrams that are not QUIC, use another version, or have an unknown connection ID. Examples
-        /// are plain packets, scans and noise.
+        /// Received UDP datagrams that are not QUIC, use another version, or have an unknown
+        /// connection ID. Examples are plain packets, scans and noise.
         foreign_datagrams,
     }
 }
 
-/// The state of one connection; see [`QuicTransport::connections`](crate::QuicTransport::connections).
+/// The state of one connection; see
+/// [`QuicTransport::connections`](crate::QuicTransport::connections).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ConnectionStats {
@@ -119,8 +125,8 @@ pub struct ConnectionStats {
     pub name: Option<EcoString>,
     /// Whether this node dialled it.
     pub dialled: bool,
-    /// Whether packets and new streams use this connection. Otherwise another one replaces it, and it is closed when
-    /// its streams have ended.
+    /// Whether packets and new streams use this connection. Otherwise another one replaces it, and
+    /// it is closed when its streams have ended.
     pub in_use: bool,
     /// The round-trip time as QUIC estimates it.
     pub rtt: Duration,

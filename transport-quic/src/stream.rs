@@ -19,12 +19,12 @@ use crate::error::DialError;
 /// A stream of [`QuicTransport`](crate::QuicTransport) with timeouts.
 ///
 /// The limits are [`read_timeout`](crate::QuicConfig::read_timeout) and
-/// [`write_timeout`](crate::QuicConfig::write_timeout), and [`stream_timeout`](crate::QuicConfig::stream_timeout) if
-/// the peer opened the stream.
+/// [`write_timeout`](crate::QuicConfig::write_timeout), and
+/// [`stream_timeout`](crate::QuicConfig::stream_timeout) if the peer opened the stream.
 pub type QuicStream = TimedStream<BiStream>;
 
-/// Both halves of a bidirectional QUIC stream. Dropping it ends the writing half after the written bytes, and
-/// discards unread bytes.
+/// Both halves of a bidirectional QUIC stream. Dropping it ends the writing half after the written
+/// bytes, and discards unread bytes.
 pub struct BiStream {
     /// `None` while it is dropped.
     send: Option<SendStream>,
@@ -34,7 +34,8 @@ pub struct BiStream {
 
 /// How long a closing transport waits for the last bytes of a dropped stream.
 const MAX_LINGER_WAIT: Duration = Duration::from_secs(1);
-/// The largest write that fills about one datagram. The driver's task sends larger ones, while the writer continues.
+/// The largest write that fills about one datagram. The driver's task sends larger ones, while the
+/// writer continues.
 const MAX_SMALL_WRITE_BYTES: usize = 1200;
 
 impl BiStream {
@@ -61,8 +62,8 @@ impl fmt::Debug for BiStream {
     }
 }
 
-/// Delivers the written bytes after the drop, as TCP does. The connection stays open for that, and a closing
-/// transport waits for it for a short time.
+/// Delivers the written bytes after the drop, as TCP does. The connection stays open for that, and
+/// a closing transport waits for it for a short time.
 impl Drop for BiStream {
     fn drop(&mut self) {
         let Some(mut send) = self.send.take() else { return };

@@ -22,7 +22,8 @@ use crate::hello::{HELLO_BYTES, Hello, Purpose};
 use crate::shared::Shared;
 use crate::stream::Link;
 
-/// The backoff after an error that does not concern one connection, such as exhausted file descriptors.
+/// The backoff after an error that does not concern one connection, such as exhausted file
+/// descriptors.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the task is aborted.
@@ -50,7 +51,8 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
     }
 }
 
-/// Completes the handshake and reads the first bytes. Returns `None` if the peer has abandoned its dial.
+/// Completes the handshake and reads the first bytes. Returns `None` if the peer has abandoned its
+/// dial.
 async fn greet(
     shared: &Shared,
     mut link: Link,
@@ -70,7 +72,8 @@ async fn greet(
     let mut link = match (link, &certificates.tls) {
         (Link::Plain(tcp), Some(tls)) => {
             let stream = match TlsAcceptor::from(Arc::clone(tls.server())).accept(tcp).await {
-                // The peer no longer needs the connection. A peer that rejects the certificate sends an alert.
+                // The peer no longer needs the connection. A peer that rejects the certificate
+                // sends an alert.
                 Err(error) if is_cut_off(error.kind()) => return Ok(None),
                 accepted => accepted?,
             };
@@ -99,7 +102,8 @@ async fn greet(
 }
 
 impl Shared {
-    /// Starts the task of an accepted connection. Returns `false` if its source has too many handshakes.
+    /// Starts the task of an accepted connection. Returns `false` if its source has too many
+    /// handshakes.
     ///
     /// `name` is the name that the application has verified.
     pub(crate) fn begin_handshake(
@@ -142,7 +146,8 @@ impl Shared {
         true
     }
 
-    /// Takes a place among the inbound handshakes. Without a known source, only the limit for all handshakes applies.
+    /// Takes a place among the inbound handshakes. Without a known source, only the limit for all
+    /// handshakes applies.
     fn handshake_slot(&self, remote: Option<SocketAddr>) -> Option<HandshakeSlot> {
         let (ip, per_source) = match remote {
             Some(remote) => (remote.ip(), self.config.max_handshakes_per_source),

@@ -34,7 +34,8 @@ pub(crate) struct PeerFacts {
     pub(crate) addr: SocketAddr,
     /// The address of the other end of the connection, if the source of the connection has one.
     pub(crate) remote: Option<SocketAddr>,
-    /// The name in the peer's certificate if names are bound, or the name that the application has verified.
+    /// The name in the peer's certificate if names are bound, or the name that the application has
+    /// verified.
     pub(crate) name: Option<EcoString>,
     /// Whether this node dialled the connection.
     pub(crate) dialled: bool,
@@ -48,7 +49,8 @@ pub(crate) struct PeerFacts {
 #[derive(Debug)]
 pub(crate) struct Conn {
     pub(crate) peer: PeerFacts,
-    /// The newer connection wins. After simultaneous dials, both ends choose that of the lower address.
+    /// The newer connection wins. After simultaneous dials, both ends choose that of the lower
+    /// address.
     tie_breaker: Instant,
     /// Whether this node has dialled the address, or the peer has a certificate or a verified name.
     has_proving_handshake: bool,
@@ -133,7 +135,8 @@ impl Conn {
         self.has_proving_handshake || self.share.is_confirmed()
     }
 
-    /// Lets the connection carry packets without a proof, because a dial to its address has failed or is late.
+    /// Lets the connection carry packets without a proof, because a dial to its address has failed
+    /// or is late.
     pub(crate) fn use_as_fallback(&self) {
         self.is_fallback.store(true, Ordering::Relaxed);
     }
@@ -243,7 +246,8 @@ impl Conn {
         }
     }
 
-    /// Sets whether packets to the peer use another connection. A spare one is closed when the peer stops using it.
+    /// Sets whether packets to the peer use another connection. A spare one is closed when the peer
+    /// stops using it.
     pub(crate) fn set_spare(&self, is_spare: bool) {
         if self.is_spare.swap(is_spare, Ordering::Relaxed) != is_spare {
             self.changed.notify_one();

@@ -26,20 +26,22 @@ use crate::wire::Control;
 /// How long the system repeats data that the peer does not confirm.
 #[cfg(target_os = "linux")]
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(15);
-/// The backoffs after a handshake that the peer has ended. Each one is twice as long as the one before.
+/// The backoffs after a handshake that the peer has ended. Each one is twice as long as the one
+/// before.
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(400);
-/// The longest time for which a handshake counts towards the limit of simultaneous ones. A silent peer then delays no
-/// others.
+/// The longest time for which a handshake counts towards the limit of simultaneous ones. A silent
+/// peer then delays no others.
 const MAX_TURN: Duration = Duration::from_millis(50);
 /// The shortest time after which a second way to the peer is tried, as in RFC 8305.
 const FALLBACK_DELAY: Duration = Duration::from_millis(250);
-/// The round trips after which a stream tries its second way. With TLS, a requested stream takes three.
+/// The round trips after which a stream tries its second way. With TLS, a requested stream takes
+/// three.
 const FALLBACK_ROUND_TRIPS: u32 = 4;
 
 impl Shared {
-    /// Works like [`connect`](Self::connect), but tries again if the peer ends the handshake without a reason. A peer does so
-    /// while it has too many handshakes.
+    /// Works like [`connect`](Self::connect), but tries again if the peer ends the handshake
+    /// without a reason. A peer does so while it has too many handshakes.
     pub(crate) async fn connect_with_retries(
         &self,
         to: SocketAddr,
@@ -52,7 +54,8 @@ impl Shared {
                 Err(error) if error.is_cut_off() && backoff.peek() <= LAST_RETRY => {
                     sleep(backoff.next_delay()).await
                 }
-                // A peer without certificates takes the handshake for the data of another transport, and closes it.
+                // A peer without certificates takes the handshake for the data of another
+                // transport, and closes it.
                 Err(error) if error.is_cut_off() && self.certificates().tls.is_some() => {
                     return Err(error.into_rejection(
                         "the peer ended the TLS handshake; it may use another transport, have no certificates, or be overloaded",
@@ -122,8 +125,8 @@ impl Shared {
         name: Option<&str>,
     ) -> Result<(Link, PeerFacts), DialError> {
         let tcp = self.with_descriptor(|| tokio::net::TcpStream::connect(to)).await?;
-        // A dial to a local port without a listener can get that very port as its source. TCP then connects the socket
-        // to itself.
+        // A dial to a local port without a listener can get that very port as its source. TCP then
+        // connects the socket to itself.
         if tcp.local_addr()? == tcp.peer_addr()? {
             return Err(io::Error::from(io::ErrorKind::ConnectionRefused).into());
         }
@@ -252,7 +255,8 @@ impl Shared {
         };
 
         // While the dial is late, connections without a proof carry the packets. The loop includes
-        // those that the peer opens meanwhile. The delay is fixed, since this way costs no handshake.
+        // those that the peer opens meanwhile. The delay is fixed, since this way costs no
+        // handshake.
         let falling_back = async {
             loop {
                 sleep(FALLBACK_DELAY).await;
@@ -272,8 +276,8 @@ impl Shared {
 
     /// Gets a connection for a stream.
     ///
-    /// A peer that has dialled this node may accept no connections, and a proxy would hide that. So such a peer is asked
-    /// to open the stream. If that fails or is late, this node dials as well.
+    /// A peer that has dialled this node may accept no connections, and a proxy would hide that. So
+    /// such a peer is asked to open the stream. If that fails or is late, this node dials as well.
     async fn connect_for_stream(
         &self,
         to: SocketAddr,
@@ -281,7 +285,8 @@ impl Shared {
         within: Duration,
     ) -> Result<Link, DialError> {
         let route = self.pool().route(to, name).filter(|conn| conn.has_name(name)).cloned();
-        // A stream often follows a failed probe. The ping then finds a lost connection before the next probe.
+        // A stream often follows a failed probe. The ping then finds a lost connection before the
+        // next probe.
         if let Some(conn) = &route {
             conn.ping_if_silent();
         }
@@ -354,10 +359,11 @@ async fn unless_late<T>(
     timeout(delay.checked_sub(FALLBACK_DELAY)?, first_way).await.ok()
 }
 
-/// Sends a ping on a new connection, and returns the time until data arrives. The data stays unread.
+/// Sends a ping on a new connection, and returns the time until data arrives. The data stays
+/// unread.
 ///
-/// A handshake alone proves too little. A proxy accepts connections for an unreachable peer, and a TLS 1.3 client
-/// finishes before the server has checked its certificate.
+/// A handshake alone proves too little. A proxy accepts connections for an unreachable peer, and a
+/// TLS 1.3 client finishes before the server has checked its certificate.
 async fn until_answered(link: &mut Link) -> io::Result<Duration> {
     let began = Instant::now();
     link.write_all(&Control::Ping.frame()).await?;
@@ -368,7 +374,8 @@ async fn until_answered(link: &mut Link) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Sets the options of a connection. It also works without them, and some sandboxes and emulators lack one.
+/// Sets the options of a connection. It also works without them, and some sandboxes and emulators
+/// lack one.
 pub(crate) fn prepare(tcp: &tokio::net::TcpStream) {
     skip_if_refused("TCP_NODELAY", tcp.set_nodelay(true));
     #[cfg(target_os = "linux")]

@@ -17,7 +17,8 @@ use crate::stream::TcpStream;
 const MAX_CLOSE_WAIT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Implements the methods of `Transport` that are equal for both transports. The caller imports the names in them.
+/// Implements the methods of `Transport` that are equal for both transports. The caller imports the
+/// names in them.
 macro_rules! forward_to_endpoint {
     () => {
         async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {

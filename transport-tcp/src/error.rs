@@ -45,10 +45,12 @@ pub enum BindError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The system did not list its interfaces, so no address to advertise could be chosen for a wildcard.
+    /// The system did not list its interfaces, so no address to advertise could be chosen for a
+    /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),
-    /// The address that a `StreamTransport` must advertise is a wildcard or a multicast address, or has port 0.
+    /// The address that a `StreamTransport` must advertise is a wildcard or a multicast address, or
+    /// has port 0.
     #[error(
         "advertise_addr {addr} is not the address of one node; set its IP address and its port"
     )]

@@ -1,6 +1,8 @@
-//! Properties of the parsers, for the fuzz target `tcp` and for the property tests below. This is not a stable API.
+//! Properties of the parsers, for the fuzz target `tcp` and for the property tests below. This is
+//! not a stable API.
 //!
-//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted the bytes.
+//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted
+//! the bytes.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -59,7 +61,8 @@ pub fn check_hello(bytes: &[u8]) -> bool {
     true
 }
 
-/// Checks that the frames do not depend on the pieces in which they arrive, and that they survive a round trip.
+/// Checks that the frames do not depend on the pieces in which they arrive, and that they survive a
+/// round trip.
 ///
 /// The lengths of the pieces repeat. At least one must be above 0.
 pub fn check_frames(bytes: &[u8], pieces: &[usize]) -> bool {

@@ -4,8 +4,8 @@
 //! "mbrlist1"  kind: 1 byte  IP: 16 bytes  port: 2 bytes  token: 16 bytes
 //! ```
 //!
-//! The dialling side sends them, after the TLS handshake if there is one. The address is the one that it advertises. An
-//! IPv4 address is written as an IPv4-mapped IPv6 address.
+//! The dialling side sends them, after the TLS handshake if there is one. The address is the one
+//! that it advertises. An IPv4 address is written as an IPv4-mapped IPv6 address.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -55,7 +55,8 @@ impl Hello {
         bytes
     }
 
-    /// Returns `None` if the bytes are not from a node of memberlist, or the address cannot belong to one.
+    /// Returns `None` if the bytes are not from a node of memberlist, or the address cannot belong
+    /// to one.
     pub(crate) fn decode(bytes: &[u8; HELLO_BYTES]) -> Option<Self> {
         let (magic, rest) = bytes.split_first_chunk::<8>()?;
         let (&[kind], rest) = rest.split_first_chunk::<1>()?;

@@ -1,7 +1,7 @@
 //! A transport for memberlist that needs only TCP, on one port.
 //!
-//! Use it where a firewall, a load balancer or a service mesh passes no UDP. Traffic is plain, or encrypted with mutual
-//! TLS 1.3.
+//! Use it where a firewall, a load balancer or a service mesh passes no UDP. Traffic is plain, or
+//! encrypted with mutual TLS 1.3.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -14,10 +14,13 @@
 //! ```
 //!
 //! - All packets between two nodes use one connection, which stays open while it is used.
-//! - Each stream has a connection of its own. So a slow reader delays neither packets nor other streams.
-//! - A node behind NAT or a firewall can open connections, and others use these to reach it; see [`TcpTransport`].
+//! - Each stream has a connection of its own. So a slow reader delays neither packets nor other
+//!   streams.
+//! - A node behind NAT or a firewall can open connections, and others use these to reach it; see
+//!   [`TcpTransport`].
 //!
-//! The module [`streams`] runs the same protocol over streams that the application dials and accepts itself.
+//! The module [`streams`] runs the same protocol over streams that the application dials and
+//! accepts itself.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]

@@ -1,7 +1,7 @@
 //! Judges a connection by whether its peer answers.
 //!
-//! A NAT can lose a connection without a reset, and a proxy acknowledges bytes that never arrive. So only data from the
-//! peer counts. A connection without traffic costs no timer and no ping.
+//! A NAT can lose a connection without a reset, and a proxy acknowledges bytes that never arrive.
+//! So only data from the peer counts. A connection without traffic costs no timer and no ping.
 
 use std::time::Duration;
 

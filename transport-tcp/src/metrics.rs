@@ -22,17 +22,18 @@ pub(crate) const CATALOGUE: Catalogue = Catalogue {
 impl TcpTransport {
     /// Writes the transport's metrics to the current recorder of the `metrics` facade.
     ///
-    /// A node writes them by itself, so most programs need no call. From the first call on, the node leaves the writing
-    /// to the caller. The method needs the cargo feature `metrics`, for programs with `metrics` 0.24. With the feature
-    /// `metrics-0-25`, it also writes to the recorder of `metrics` 0.25.
+    /// A node writes them by itself, so most programs need no call. From the first call on, the
+    /// node leaves the writing to the caller. The method needs the cargo feature `metrics`, for
+    /// programs with `metrics` 0.24. With the feature `metrics-0-25`, it also writes to the
+    /// recorder of `metrics` 0.25.
     ///
     /// | name | kind | value |
     /// |---|---|---|
     /// | `memberlist.tcp.` and a field of [`TcpStats`] | counter | increase since the last call |
     /// | `memberlist.tcp.connections` | gauge | open connections for packets |
     ///
-    /// All series have the labels of the node that uses this transport. If the node has none, they have the label
-    /// `node` with its name or address.
+    /// All series have the labels of the node that uses this transport. If the node has none, they
+    /// have the label `node` with its name or address.
     pub fn record_metrics(&self) {
         self.endpoint.shared.series.set_manual();
         self.endpoint.record_metrics(self.own_name(), self.local_addr());
@@ -47,7 +48,8 @@ impl TcpTransport {
 }
 
 impl Endpoint {
-    /// Writes the metrics for the node. `name` and `addr` label the series if the node has set no labels.
+    /// Writes the metrics for the node. `name` and `addr` label the series if the node has set no
+    /// labels.
     pub(crate) fn write_metrics(&self, name: Option<EcoString>, addr: SocketAddr) {
         if !self.shared.series.is_manual() {
             self.record_metrics(name, addr);

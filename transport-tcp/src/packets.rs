@@ -88,7 +88,8 @@ impl Shared {
         SendError::Io { to, source: error.into_io() }
     }
 
-    /// Lets connections without a proof carry the packets to an address that a dial has not reached.
+    /// Lets connections without a proof carry the packets to an address that a dial has not
+    /// reached.
     pub(crate) fn fall_back(&self, pool: &mut Pool, addr: SocketAddr) {
         for conn in pool.at(addr) {
             conn.use_as_fallback();
@@ -168,7 +169,8 @@ impl Shared {
         conn.close();
     }
 
-    /// Closes the least needed connection if the error shows that no descriptor is free. Returns whether it has.
+    /// Closes the least needed connection if the error shows that no descriptor is free. Returns
+    /// whether it has.
     pub(crate) fn free_descriptor(&self, error: &io::Error) -> bool {
         if !descriptors::is_exhausted(error) {
             return false;
@@ -220,7 +222,8 @@ impl Shared {
 
 /// Checks the other silent connections, if a peer answers a new dial but not its old connection.
 ///
-/// A NAT that gets a new public address loses all connections at once. Only the node behind it can replace them.
+/// A NAT that gets a new public address loses all connections at once. Only the node behind it can
+/// replace them.
 fn ping_after_lost_path(pool: &Pool, addr: SocketAddr) {
     let Some(lost) = pool.route(addr, None).filter(|conn| conn.is_unanswered()) else { return };
     let lost_after = lost.last_used();

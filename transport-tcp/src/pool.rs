@@ -1,8 +1,8 @@
 //! The connections for packets, by the advertised address of the peer.
 //!
-//! The peer of an inbound connection only claims its address. A certificate or a verified name proves that the peer is a
-//! member, and so does a packet that the node has accepted. Without a proof, a connection gets packets only if a dial to
-//! the address fails or is late.
+//! The peer of an inbound connection only claims its address. A certificate or a verified name
+//! proves that the peer is a member, and so does a packet that the node has accepted. Without a
+//! proof, a connection gets packets only if a dial to the address fails or is late.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,11 +15,12 @@ use memberlist_transport::pool::{DialBackoff, PendingPackets, SourceCounts};
 use crate::connection::Conn;
 use crate::error::DialError;
 
-/// The number of dials for packets at the same time. Each needs a file descriptor. A packet that needs a further
-/// connection is dropped.
+/// The number of dials for packets at the same time. Each needs a file descriptor. A packet that
+/// needs a further connection is dropped.
 const MAX_DIALS: usize = 256;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-/// The number of connections that may claim one address. Each packet to the address compares all of them.
+/// The number of connections that may claim one address. Each packet to the address compares all of
+/// them.
 const MAX_PER_ADDR: usize = 8;
 
 #[derive(Debug)]
@@ -92,7 +93,8 @@ impl Pool {
         self.peers.values().flat_map(|peer| &peer.conns)
     }
 
-    /// Returns all connections by their address. Effects need this order, so that a run in memory repeats exactly.
+    /// Returns all connections by their address. Effects need this order, so that a run in memory
+    /// repeats exactly.
     pub(crate) fn in_order(&self) -> impl Iterator<Item = &Arc<Conn>> {
         let mut conns: Vec<_> = self.all().collect();
         conns.sort_by_key(|conn| conn.peer.addr);
@@ -119,7 +121,8 @@ impl Pool {
         self.peers.get(&addr).is_some_and(|peer| peer.is_dialling)
     }
 
-    /// Marks a dial as running. Returns `false` during another dial or a backoff, and if there are too many dials.
+    /// Marks a dial as running. Returns `false` during another dial or a backoff, and if there are
+    /// too many dials.
     pub(crate) fn begin_dial(&mut self, addr: SocketAddr) -> bool {
         let is_blocked = self.is_dialling(addr) || self.recent_failure(addr).is_some();
         if is_blocked || self.dials >= MAX_DIALS {
@@ -157,7 +160,8 @@ impl Pool {
         source_of(conn).is_some_and(|ip| self.accepted.get(ip) >= self.limits.per_source)
     }
 
-    /// Adds a connection. Returns the connection that was removed to make room, which the caller must close.
+    /// Adds a connection. Returns the connection that was removed to make room, which the caller
+    /// must close.
     pub(crate) fn admit(&mut self, conn: Arc<Conn>) -> Option<Arc<Conn>> {
         let addr = conn.peer.addr;
         let evicted = if self.at(addr).count() >= MAX_PER_ADDR {
@@ -193,7 +197,8 @@ impl Pool {
         usable.min_by_key(|conn| (conn.eviction_order(), conn.peer.addr)).cloned()
     }
 
-    /// Ranks the connections to an address after a change. Returns the packets that can be sent now.
+    /// Ranks the connections to an address after a change. Returns the packets that can be sent
+    /// now.
     pub(crate) fn release_pending(&mut self, addr: SocketAddr) -> Option<Released> {
         for conn in self.at(addr) {
             let route = self.route(addr, conn.peer.name.as_deref());
@@ -224,7 +229,8 @@ impl Pool {
     }
 }
 
-/// Returns the IP address whose limit includes this connection. Only inbound connections with a known source have one.
+/// Returns the IP address whose limit includes this connection. Only inbound connections with a
+/// known source have one.
 fn source_of(conn: &Conn) -> Option<IpAddr> {
     if conn.peer.dialled {
         return None;

@@ -40,11 +40,13 @@ impl TlsUser for Shared {
 
 /// Replaces the connections that are older than this generation of certificates.
 ///
-/// A connection with a valid peer stays until another one replaces it, since the peer may reject the new certificate.
+/// A connection with a valid peer stays until another one replaces it, since the peer may reject
+/// the new certificate.
 async fn replace_before(weak: Weak<Shared>, generation: u64) {
     sleep(RELOAD_REDIAL).await;
     let Some(shared) = weak.upgrade() else { return };
-    // The peer may use each open connection later, even an idle one, or one that this node has replaced.
+    // The peer may use each open connection later, even an idle one, or one that this node has
+    // replaced.
     for conn in shared.connections_before(generation) {
         shared.dial(&mut shared.pool(), conn.peer.addr, conn.peer.name.as_deref());
     }
@@ -65,7 +67,8 @@ impl Shared {
         self.pool().all().filter(|conn| conn.peer.generation < generation).cloned().collect()
     }
 
-    /// Returns whether a new handshake would certainly accept the peer, with the same authenticated name.
+    /// Returns whether a new handshake would certainly accept the peer, with the same authenticated
+    /// name.
     fn is_still_valid(&self, conn: &Conn) -> bool {
         self.certificates().tls.as_ref().is_some_and(|tls| {
             tls.binds_names() == conn.peer.name.is_some()
@@ -73,7 +76,8 @@ impl Shared {
         })
     }
 
-    /// Closes the connections of peers whose certificates have expired, as long as the transport is open.
+    /// Closes the connections of peers whose certificates have expired, as long as the transport is
+    /// open.
     pub(crate) async fn close_expired(self: Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;

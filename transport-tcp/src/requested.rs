@@ -1,7 +1,7 @@
 //! Streams to nodes that have dialled this node.
 //!
-//! Behind NAT or a firewall, such a node accepts no connections. So the other side sends a request over the connection for packets.
-//! The node then opens the stream, with the token of the request.
+//! Behind NAT or a firewall, such a node accepts no connections. So the other side sends a request
+//! over the connection for packets. The node then opens the stream, with the token of the request.
 
 use std::io;
 use std::sync::Arc;

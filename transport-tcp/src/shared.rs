@@ -20,7 +20,8 @@ use crate::stream::{Link, TcpLink, TcpStream};
 use crate::streams::Dialler;
 use crate::tokens::Requests;
 
-/// The number of simultaneous TLS handshakes of this node. More would delay each other on a busy machine.
+/// The number of simultaneous TLS handshakes of this node. More would delay each other on a busy
+/// machine.
 const HANDSHAKES_AT_A_TIME: usize = 4;
 /// The number of simultaneous streams that peers have requested.
 const MAX_REQUESTED: usize = 32;
@@ -64,7 +65,8 @@ pub(crate) struct Shared {
     pub(crate) accepted: mpsc::Sender<(TcpStream, Source)>,
     pool: Mutex<Pool>,
     pub(crate) received: PacketQueue,
-    /// Has no permits, and is closed with the transport. A `watch` channel would wake the waiting tasks in a random order.
+    /// Has no permits, and is closed with the transport. A `watch` channel would wake the waiting
+    /// tasks in a random order.
     closed: Semaphore,
     pub(crate) warnings: RateLimit,
     #[cfg(feature = "metrics")]
@@ -83,8 +85,8 @@ impl Shared {
         // Each queued stream holds one of the `inbound_slots`, so this channel is never full.
         let (accepted, receiver) = mpsc::channel(streams);
         let limits = Limits {
-            // The other half of the descriptors stays free for streams, handshakes and the application.
-            // The floor is the lowest valid `max_connections`.
+            // The other half of the descriptors stays free for streams, handshakes and the
+            // application. The floor is the lowest valid `max_connections`.
             connections: config.max_connections.min((descriptors::limit() / 2).max(2)),
             per_source: config.max_connections_per_source,
             waiting: config.max_packets_waiting,

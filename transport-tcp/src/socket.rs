@@ -9,7 +9,8 @@ use tokio::net::TcpStream;
 
 use crate::streams::PolledStream;
 
-/// The two sources of connections. Calls that would have to wait fail with [`io::ErrorKind::WouldBlock`].
+/// The two sources of connections. Calls that would have to wait fail with
+/// [`io::ErrorKind::WouldBlock`].
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(TcpStream),
@@ -31,7 +32,8 @@ impl Socket {
         }
     }
 
-    /// Starts or continues a flush. [`ready`](Self::ready) returns when an incomplete flush can continue.
+    /// Starts or continues a flush. [`ready`](Self::ready) returns when an incomplete flush can
+    /// continue.
     pub(crate) fn advance_flush(&self) -> io::Result<()> {
         match self {
             Self::Tcp(_) => Ok(()),

@@ -1,8 +1,8 @@
 //! Counters of a transport.
 
 memberlist_transport::counters! {
-    /// Counts since the transport was bound. [`TcpTransport::stats`](crate::TcpTransport::stats) and
-    /// [`StreamTransport::stats`](crate::streams::StreamTransport::stats) return them.
+    /// Counts since the transport was bound. [`TcpTransport::stats`](crate::TcpTransport::stats)
+    /// and [`StreamTransport::stats`](crate::streams::StreamTransport::stats) return them.
     pub struct TcpStats, live: Counters {
         /// Packets written to a connection.
         packets_sent,
@@ -32,10 +32,11 @@ memberlist_transport::counters! {
         streams_open_errors,
         /// Streams opened by peers and returned to the caller.
         streams_accepted,
-        /// Streams of peers closed because [`max_inbound_streams`](crate::TcpConfig::max_inbound_streams) were open.
+        /// Streams of peers closed because
+        /// [`max_inbound_streams`](crate::TcpConfig::max_inbound_streams) were open.
         streams_dropped_over_limit,
-        /// Requests of peers to open a stream that were refused. Too many were being opened, or the peer has dialled the
-        /// connection, so it can open the stream itself.
+        /// Requests of peers to open a stream that were refused. Too many were being opened, or the
+        /// peer has dialled the connection, so it can open the stream itself.
         stream_requests_refused,
         /// Streams on which a read, a write or the whole stream timed out.
         streams_timed_out,
@@ -45,10 +46,11 @@ memberlist_transport::counters! {
         dials_failed,
         /// Connections for packets that peers dialled.
         connections_accepted,
-        /// Handshakes of peers that failed: the certificate was missing or rejected, or the peer is not a node of
-        /// memberlist.
+        /// Handshakes of peers that failed: the certificate was missing or rejected, or the peer is
+        /// not a node of memberlist.
         handshakes_failed,
-        /// Handshakes of peers that exceeded [`handshake_timeout`](crate::TcpConfig::handshake_timeout).
+        /// Handshakes of peers that exceeded
+        /// [`handshake_timeout`](crate::TcpConfig::handshake_timeout).
         handshakes_timed_out,
         /// Handshakes of peers that were closed because too many were in progress.
         handshakes_dropped_over_limit,
@@ -58,16 +60,18 @@ memberlist_transport::counters! {
         connections_refused_over_limit,
         /// Connections closed to make room for others.
         connections_evicted,
-        /// Connections closed because they were not used for [`idle_timeout`](crate::TcpConfig::idle_timeout).
+        /// Connections closed because they were not used for
+        /// [`idle_timeout`](crate::TcpConfig::idle_timeout).
         connections_idle,
-        /// Pings that a connection's peer has not answered in time. The transport then dials the peer again.
+        /// Pings that a connection's peer has not answered in time. The transport then dials the
+        /// peer again.
         connections_unanswered,
         /// Connections closed because the peer sent data that is not valid.
         connections_invalid,
         /// Connections closed because the peer's certificate has expired or is no longer trusted.
         connections_revoked,
-        /// Connections refused, and packets and streams not sent, because the peer's verified name was missing or
-        /// unexpected.
+        /// Connections refused, and packets and streams not sent, because the peer's verified name
+        /// was missing or unexpected.
         names_refused,
     }
 }

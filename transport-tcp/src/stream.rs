@@ -15,12 +15,12 @@ use crate::certificates::Certificates;
 use crate::socket::Socket;
 use crate::streams::{PolledStream, SuppliedStream};
 
-/// A stream of [`TcpTransport`](crate::TcpTransport) or [`StreamTransport`](crate::streams::StreamTransport), with
-/// timeouts.
+/// A stream of [`TcpTransport`](crate::TcpTransport) or
+/// [`StreamTransport`](crate::streams::StreamTransport), with timeouts.
 ///
 /// The limits are [`read_timeout`](crate::TcpConfig::read_timeout) and
-/// [`write_timeout`](crate::TcpConfig::write_timeout), and [`stream_timeout`](crate::TcpConfig::stream_timeout) if the
-/// peer opened the stream.
+/// [`write_timeout`](crate::TcpConfig::write_timeout), and
+/// [`stream_timeout`](crate::TcpConfig::stream_timeout) if the peer opened the stream.
 pub type TcpStream = TimedStream<TcpLink>;
 
 /// A TCP connection, with or without TLS, or a stream of the application.
@@ -132,8 +132,8 @@ impl TcpLink {
 
     /// Makes reads return the end of the stream if the peer's process exits.
     ///
-    /// Its kernel then closes the connection, but nobody sends `close_notify`. For data, such an end is an error, since
-    /// somebody may have cut the connection.
+    /// Its kernel then closes the connection, but nobody sends `close_notify`. For data, such an
+    /// end is an error, since somebody may have cut the connection.
     pub(crate) fn into_idle(self) -> Self {
         Self { is_idle: true, ..self }
     }

@@ -1,4 +1,5 @@
-//! The tokens of this node's requests for a stream. A token links the peer's new connection to its request.
+//! The tokens of this node's requests for a stream. A token links the peer's new connection to its
+//! request.
 
 use std::collections::HashMap;
 use std::io;

@@ -28,18 +28,22 @@ const LISTEN_BACKLOG: i32 = 1024;
 
 /// Carries packets and streams over TCP, on one port.
 ///
-/// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a choice:
+/// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a
+/// choice:
 ///
-/// - **Packets** between two nodes share one connection. If the peer reads too slowly, packets to it are dropped and
-///   counted. Packets to other peers are not delayed.
+/// - **Packets** between two nodes share one connection. If the peer reads too slowly, packets to
+///   it are dropped and counted. Packets to other peers are not delayed.
 /// - **Streams** have a connection each. A node sends many reliable messages over one stream.
-/// - **NAT and firewalls**: a node that accepts no connections can join, and other nodes reach it over the connections
-///   that it has opened. For a stream, they ask it over this connection to open one.
-/// - **Peers** are identified by their advertised address, never by the source IP of a connection. An inbound connection
-///   gets the packets to this address after a proof: a certificate, or a packet that the node has
-///   [accepted](Transport::confirm_packet). Without a proof, it gets them only if a dial fails or takes over 250 ms.
-/// - **Silent connections** are replaced. After 300 ms without an answer, the next packet is followed by a ping. The
-///   transport dials again if the ping is not answered within 500 ms, or three round trips if these take longer.
+/// - **NAT and firewalls**: a node that accepts no connections can join, and other nodes reach it
+///   over the connections that it has opened. For a stream, they ask it over this connection to
+///   open one.
+/// - **Peers** are identified by their advertised address, never by the source IP of a connection.
+///   An inbound connection gets the packets to this address after a proof: a certificate, or a
+///   packet that the node has [accepted](Transport::confirm_packet). Without a proof, it gets them
+///   only if a dial fails or takes over 250 ms.
+/// - **Silent connections** are replaced. After 300 ms without an answer, the next packet is
+///   followed by a ping. The transport dials again if the ping is not answered within 500 ms, or
+///   three round trips if these take longer.
 ///
 /// Call its methods within the tokio runtime in which it was bound.
 pub struct TcpTransport {
@@ -105,12 +109,13 @@ impl TcpTransport {
 
     /// Replaces the certificates.
     ///
-    /// Connections of peers that the new certificates reject are closed at once. The others are replaced when they are
-    /// used next, or after 6 s. If the peer rejects the new certificate, the old connection stays in use for packets, but new streams
-    /// fail. A connection is closed after 10 s if only a new handshake can check its peer, as with custom verifiers.
+    /// Connections of peers that the new certificates reject are closed at once. The others are
+    /// replaced when they are used next, or after 6 s. If the peer rejects the new certificate, the
+    /// old connection stays in use for packets, but new streams fail. A connection is closed after
+    /// 10 s if only a new handshake can check its peer, as with custom verifiers.
     ///
-    /// Open streams keep their certificates. So after all nodes have those of a new CA, wait 70 s and the time of the
-    /// longest call before you remove the old CA.
+    /// Open streams keep their certificates. So after all nodes have those of a new CA, wait 70 s
+    /// and the time of the longest call before you remove the old CA.
     ///
     /// A certificate that is not valid yet takes effect when it becomes valid.
     ///
@@ -120,7 +125,8 @@ impl TcpTransport {
         self.endpoint.shared.reloader.reload(tls).map(drop)
     }
 
-    /// Returns the handle that reloads certificates from files, and [watches](Reloader::watch) the files.
+    /// Returns the handle that reloads certificates from files, and [watches](Reloader::watch) the
+    /// files.
     pub fn reloader(&self) -> &Reloader {
         &self.endpoint.shared.reloader
     }

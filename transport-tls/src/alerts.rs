@@ -34,7 +34,8 @@ pub fn describe_received(alert: u8) -> Option<String> {
     reason(alert).map(|why| format!("{RECEIVED}{why}"))
 }
 
-/// Converts an error of rustls into a [`HandshakeRejection`] with a plain description. Other errors stay as they are.
+/// Converts an error of rustls into a [`HandshakeRejection`] with a plain description. Other errors
+/// stay as they are.
 pub fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return error;

@@ -21,8 +21,8 @@ use crate::verify::{ClusterVerifier, name_of};
 use crate::x509::Certificate;
 use crate::{TlsError, TlsFiles};
 
-/// The application protocol that both ends must support (RFC 7301). Its number increases with each incompatible
-/// change.
+/// The application protocol that both ends must support (RFC 7301). Its number increases with each
+/// incompatible change.
 pub const ALPN: &[u8] = b"memberlist/1";
 
 /// The server name in handshakes when the peer's name is not checked. It is sent in plaintext.
@@ -30,18 +30,19 @@ const NO_SERVER_NAME: &str = "memberlist.invalid";
 
 /// This node's certificate and private key, and the CAs that it trusts.
 ///
-/// Both sides of a connection verify each other, with TLS 1.3. A peer is accepted if its certificate chain leads to
-/// one of the CAs, and the chain and that CA are currently valid.
+/// Both sides of a connection verify each other, with TLS 1.3. A peer is accepted if its
+/// certificate chain leads to one of the CAs, and the chain and that CA are currently valid.
 ///
-/// - **CA**: use one that issues certificates for this cluster only, since everybody with a certificate of it can
-///   join.
-/// - **Host names** are not checked, since members change their addresses. [`bind_names`](Self::bind_names) checks
-///   member names instead.
-/// - **Extended key usage**: if the node's certificate has one, it must list both `serverAuth` and `clientAuth`.
-/// - **Resumption and 0-RTT** are off. So every connection verifies the current certificates, and no data can be
-///   replayed.
-/// - **Cryptography**: the provider of rustls that the process has installed when the certificates are loaded. Without
-///   one, the cargo features choose it.
+/// - **CA**: use one that issues certificates for this cluster only, since everybody with a
+///   certificate of it can join.
+/// - **Host names** are not checked, since members change their addresses.
+///   [`bind_names`](Self::bind_names) checks member names instead.
+/// - **Extended key usage**: if the node's certificate has one, it must list both `serverAuth` and
+///   `clientAuth`.
+/// - **Resumption and 0-RTT** are off. So every connection verifies the current certificates, and
+///   no data can be replayed.
+/// - **Cryptography**: the provider of rustls that the process has installed when the certificates
+///   are loaded. Without one, the cargo features choose it.
 #[derive(Clone)]
 pub struct TlsConfig {
     server: Arc<ServerConfig>,
@@ -62,13 +63,15 @@ impl TlsConfig {
     ///
     /// - `cert`: this node's certificate and its intermediate CAs, in any order.
     /// - `key`: its private key, in PKCS #8, PKCS #1 or SEC 1.
-    /// - `ca`: the certificates of one or more CAs. In PEM, their revocation lists may stand beside them.
+    /// - `ca`: the certificates of one or more CAs. In PEM, their revocation lists may stand beside
+    ///   them.
     ///
     /// A certificate that has expired or is from another CA is not an error here: see
     /// [`check`](Self::check).
     ///
     /// # Errors
-    /// Returns a [`TlsError`] with the path of the file, also for a form of certificate that no peer can accept.
+    /// Returns a [`TlsError`] with the path of the file, also for a form of certificate that no
+    /// peer can accept.
     pub fn from_pem_files(
         cert: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -121,13 +124,15 @@ impl TlsConfig {
         }
     }
 
-    /// Uses certificates in DER: this node's chain with its own certificate first, its private key, and the CAs.
+    /// Uses certificates in DER: this node's chain with its own certificate first, its private key,
+    /// and the CAs.
     ///
     /// A [`RootCertStore`] has no dates, so expired CAs in it stay trusted. Remove them, or use
     /// [`from_pem`](Self::from_pem).
     ///
     /// # Errors
-    /// Returns [`TlsError`] if the key does not belong to the certificate, or one of them is malformed.
+    /// Returns [`TlsError`] if the key does not belong to the certificate, or one of them is
+    /// malformed.
     pub fn from_der(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -181,8 +186,9 @@ impl TlsConfig {
     ///
     /// This function sets the ALPN protocol, and disables resumption and 0-RTT.
     ///
-    /// The client's verifier receives the member's name. For the seeds of a join, whose names are unknown, it
-    /// receives the IP address. The server's verifier decides on peers that dial this node.
+    /// The client's verifier receives the member's name. For the seeds of a join, whose names are
+    /// unknown, it receives the IP address. The server's verifier decides on peers that dial this
+    /// node.
     ///
     /// # Errors
     /// - [`TlsError::OldTls`] if the configurations lack TLS 1.3.
@@ -218,7 +224,8 @@ impl TlsConfig {
         Ok(tls)
     }
 
-    /// Creates a configuration without a certificate and without a CA, so every handshake with it fails.
+    /// Creates a configuration without a certificate and without a CA, so every handshake with it
+    /// fails.
     ///
     /// The QUIC transport takes it as the choice to use the cluster's keys instead.
     #[doc(hidden)]
@@ -255,22 +262,22 @@ impl TlsConfig {
 
     /// Sets whether a certificate is valid for one member only. Default off.
     ///
-    /// That member's name must equal the first DNS name among the certificate's subject alternative names. Upper and
-    /// lower case differ.
+    /// That member's name must equal the first DNS name among the certificate's subject alternative
+    /// names. Upper and lower case differ.
     ///
     /// A node then rejects what a peer sends about itself under another name:
     /// - connections that were dialled by name;
     /// - pings, acks and requests;
     /// - updates that place another member at the peer's own address.
     ///
-    /// Updates about *third* members are still trusted, since gossip depends on them. So no member can impersonate
-    /// another one, but a member can still send false updates about others.
+    /// Updates about *third* members are still trusted, since gossip depends on them. So no member
+    /// can impersonate another one, but a member can still send false updates about others.
     ///
     /// Only names that are valid in DNS can be bound: letters, digits, `-`, `_` and dots.
     ///
     /// # Errors
-    /// Returns [`TlsError::NoName`] if this node's certificate has no such name. This cannot be checked for
-    /// configurations from [`from_rustls`](Self::from_rustls).
+    /// Returns [`TlsError::NoName`] if this node's certificate has no such name. This cannot be
+    /// checked for configurations from [`from_rustls`](Self::from_rustls).
     pub fn bind_names(mut self, on: bool) -> Result<Self, TlsError> {
         // Only custom configurations check the server's name, and their own name is unknown.
         if on && self.own_name.is_none() && !self.checks_server_name {
@@ -290,7 +297,8 @@ impl TlsConfig {
         self.binds_names
     }
 
-    /// Checks that this node's certificate and at least one CA have not expired, as far as their dates are known.
+    /// Checks that this node's certificate and at least one CA have not expired, as far as their
+    /// dates are known.
     ///
     /// # Errors
     /// Returns [`TlsError::Expired`].
@@ -301,7 +309,8 @@ impl TlsConfig {
         }
     }
 
-    /// Checks this node's certificate as peers with the same CAs and revocation lists do, in both directions.
+    /// Checks this node's certificate as peers with the same CAs and revocation lists do, in both
+    /// directions.
     ///
     /// Transports log the error at their start, and refuse a reload. Configurations from
     /// [`from_rustls`](Self::from_rustls) always pass.
@@ -312,7 +321,8 @@ impl TlsConfig {
         self.own.as_deref().map_or(Ok(()), |own| own.check(UnixTime::now()))
     }
 
-    /// Returns whether a peer with this chain would be accepted now. `None` if only a handshake can decide.
+    /// Returns whether a peer with this chain would be accepted now. `None` if only a handshake can
+    /// decide.
     pub fn accepts(&self, chain: &[CertificateDer<'_>], dialled: bool) -> Option<bool> {
         let own = self.own.as_deref()?;
         Some(own.verifier.verify(chain, dialled, UnixTime::now()).is_ok())
@@ -337,8 +347,8 @@ impl TlsConfig {
         &self.client
     }
 
-    /// Derives a secret from this node's private key and its address. The node has the same secret after a restart. Nodes
-    /// that share a private key have different ones.
+    /// Derives a secret from this node's private key and its address. The node has the same secret
+    /// after a restart. Nodes that share a private key have different ones.
     pub fn persistent_secret(&self, addr: SocketAddr) -> Option<[u8; 32]> {
         Some(hmac_sha256(&self.secret?, addr.to_string().as_bytes()))
     }

@@ -13,7 +13,8 @@ use rustls::crypto::aws_lc_rs as built_in;
 use rustls::crypto::ring as built_in;
 use rustls::{CipherSuite, NamedGroup};
 
-/// Returns the cryptography for new configurations. It installs no provider, since that is the application's choice.
+/// Returns the cryptography for new configurations. It installs no provider, since that is the
+/// application's choice.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     if let Some(installed) = CryptoProvider::get_default() {
         return Arc::clone(installed);
@@ -27,7 +28,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    // The other groups keep the order of rustls. Otherwise, a server of rustls 0.23.49 demands another key share.
+    // The other groups keep the order of rustls. Otherwise, a server of rustls 0.23.49 demands
+    // another key share.
     provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519MLKEM768);
     Arc::new(provider)
 }

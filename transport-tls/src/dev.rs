@@ -27,7 +27,8 @@ const VALIDITY_MARGIN: Duration = Duration::from_secs(3600);
 
 /// A certificate authority for one cluster, for development and tests.
 ///
-/// Its private key is in memory, and in a file if the caller writes one. Use a protected CA in production.
+/// Its private key is in memory, and in a file if the caller writes one. Use a protected CA in
+/// production.
 ///
 /// ```
 /// # #[cfg(feature = "dev-certs")] {
@@ -109,7 +110,8 @@ impl ClusterCa {
         &self.cert_pem
     }
 
-    /// Returns the CA's private key in PEM. Everybody who has it can issue certificates for the cluster.
+    /// Returns the CA's private key in PEM. Everybody who has it can issue certificates for the
+    /// cluster.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
@@ -119,12 +121,14 @@ impl ClusterCa {
     /// Names that are not valid in DNS cannot be bound; see [`bind_names`](TlsConfig::bind_names).
     ///
     /// # Errors
-    /// Returns [`TlsError::Make`] if the name is not ASCII, so that a certificate cannot contain it.
+    /// Returns [`TlsError::Make`] if the name is not ASCII, so that a certificate cannot contain
+    /// it.
     pub fn issue(&self, name: &str) -> Result<NodeCertificate, TlsError> {
         self.issue_for(name, DEFAULT_VALIDITY)
     }
 
-    /// Creates a certificate that is valid for `valid_for`, at most 1,000 years. Zero creates an expired one.
+    /// Creates a certificate that is valid for `valid_for`, at most 1,000 years. Zero creates an
+    /// expired one.
     ///
     /// # Errors
     /// The same as for [`issue`](Self::issue).
@@ -141,13 +145,15 @@ impl ClusterCa {
         Ok(NodeCertificate { cert_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// Returns a revocation list in PEM, with the `certificates` and all entries of the `earlier` lists.
+    /// Returns a revocation list in PEM, with the `certificates` and all entries of the `earlier`
+    /// lists.
     ///
-    /// Each input is the content of a file, in PEM or DER. Of a file with several certificates, all those of this CA are
-    /// revoked. The number of the new list is above those of the earlier ones.
+    /// Each input is the content of a file, in PEM or DER. Of a file with several certificates, all
+    /// those of this CA are revoked. The number of the new list is above those of the earlier ones.
     ///
     /// # Errors
-    /// Returns [`TlsError::Unsupported`] if an input is not from this CA, and other errors if it is malformed.
+    /// Returns [`TlsError::Unsupported`] if an input is not from this CA, and other errors if it is
+    /// malformed.
     pub fn revoke(&self, certificates: &[&[u8]], earlier: &[&[u8]]) -> Result<String, TlsError> {
         let unusable = |what: &str, why| TlsError::Unsupported { what: what.to_owned(), why };
         let algorithms = crypto::provider().signature_verification_algorithms.all;

@@ -20,7 +20,8 @@ pub enum TlsError {
     /// The text is not valid PEM.
     #[error("{what} is not PEM: {why}")]
     NotPem {
-        /// The source of the text: `"the certificate"`, `"the key"` or `"the CA"`, or the path of the file.
+        /// The source of the text: `"the certificate"`, `"the key"` or `"the CA"`, or the path of
+        /// the file.
         what: String,
         /// The problem. It never contains parts of the text, which may be a private key.
         why: &'static str,
@@ -35,8 +36,8 @@ pub enum TlsError {
     },
     /// Some certificates in a PEM text cannot be read.
     ///
-    /// Each one must start at the beginning of a line. Files without a final line break cause this when they are
-    /// joined.
+    /// Each one must start at the beginning of a line. Files without a final line break cause this
+    /// when they are joined.
     #[error(
         "only {read} of {begun} certificates in {what} can be read; each must start at the beginning \
                  of a line"
@@ -49,8 +50,8 @@ pub enum TlsError {
         /// The number of certificates that can be read.
         read: usize,
     },
-    /// The private key is encrypted, which is not supported. Store it without a passphrase, in a file that only this
-    /// service can read.
+    /// The private key is encrypted, which is not supported. Store it without a passphrase, in a
+    /// file that only this service can read.
     #[error(
         "the private key in {what} is encrypted; provide it without a passphrase, as `openssl pkey -in FILE` prints it"
     )]
@@ -83,8 +84,8 @@ pub enum TlsError {
                  subject alternative name must be the node's name"
     )]
     NoName,
-    /// Names are bound to certificates, and the new certificate has another name than the current one. A running node
-    /// keeps its name.
+    /// Names are bound to certificates, and the new certificate has another name than the current
+    /// one. A running node keeps its name.
     #[error("the new certificate is for {found:?}, but this node is named {bound:?}")]
     OtherName {
         /// The name in the new certificate.
@@ -92,16 +93,17 @@ pub enum TlsError {
         /// The name in the current certificate.
         bound: EcoString,
     },
-    /// The cryptography provider lacks the cipher suite for the start of QUIC connections: TLS 1.3 with AES-128-GCM.
+    /// The cryptography provider lacks the cipher suite for the start of QUIC connections: TLS 1.3
+    /// with AES-128-GCM.
     #[cfg(feature = "quic")]
     #[error("QUIC needs TLS 1.3 with AES-128-GCM: {0}")]
     NotForQuic(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
-    /// The new certificate, or one that issued it, has expired, so no peer would accept it. Or all CAs have expired,
-    /// so this node would accept no peer.
+    /// The new certificate, or one that issued it, has expired, so no peer would accept it. Or all
+    /// CAs have expired, so this node would accept no peer.
     #[error("{what} has expired")]
     Expired {
-        /// `"the certificate"`, `"the issuer of the certificate"` or `"the CA"`, or the same with the path of the
-        /// file.
+        /// `"the certificate"`, `"the issuer of the certificate"` or `"the CA"`, or the same with
+        /// the path of the file.
         what: String,
     },
     /// The rustls configurations lack TLS 1.3, which QUIC requires.
@@ -145,7 +147,8 @@ pub enum TlsError {
         /// The reason.
         why: &'static str,
     },
-    /// Watched files replace the certificate and the CA in one step. An explicit reload forces the change.
+    /// Watched files replace the certificate and the CA in one step. An explicit reload forces the
+    /// change.
     #[error(
         "the files replace the CA without an overlap, which would cut off {}; trust both CAs first, or force the \
          change with an explicit reload (`tls reload`)",

@@ -7,10 +7,12 @@ use std::time::SystemTime;
 
 use crate::{TlsConfig, TlsError};
 
-/// For each file, its path without symbolic links, its modification time and its length. `None` if it is missing.
+/// For each file, its path without symbolic links, its modification time and its length. `None` if
+/// it is missing.
 pub(crate) type Versions = Vec<Option<(PathBuf, SystemTime, u64)>>;
 
-/// The certificate files of a node. [`Reloader::watch`](crate::Reloader::watch) follows their changes.
+/// The certificate files of a node. [`Reloader::watch`](crate::Reloader::watch) follows their
+/// changes.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     /// The certificate, the key, the CAs, and optionally the revocation lists.
@@ -34,9 +36,11 @@ impl TlsFiles {
         Self { at_start: files.versions(), ..files }
     }
 
-    /// Names the files of a directory, as in a Kubernetes secret: `tls.crt`, `tls.key` and `ca.crt`.
+    /// Names the files of a directory, as in a Kubernetes secret: `tls.crt`, `tls.key` and
+    /// `ca.crt`.
     ///
-    /// The revocation lists in `ca.crl` apply while that file exists, unless [`with_crl`](Self::with_crl) names another.
+    /// The revocation lists in `ca.crl` apply while that file exists, unless
+    /// [`with_crl`](Self::with_crl) names another.
     pub fn in_dir(dir: impl AsRef<Path>) -> Self {
         let file = |name| dir.as_ref().join(name);
         Self::new(file("tls.crt"), file("tls.key"), file("ca.crt")).with_crl_of_dir(dir)
@@ -65,7 +69,8 @@ impl TlsFiles {
         Self { binds_names: on, ..self }
     }
 
-    /// Returns the paths of the certificate, the key, the CAs and the revocation lists, in this order.
+    /// Returns the paths of the certificate, the key, the CAs and the revocation lists, in this
+    /// order.
     pub fn paths(&self) -> &[PathBuf] {
         &self.paths
     }

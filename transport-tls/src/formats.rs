@@ -66,7 +66,8 @@ pub(crate) fn private_key(
 ) -> Result<PrivateKeyDer<'static>, TlsError> {
     let encrypted = || TlsError::EncryptedKey { what: what.to_owned() };
     match format(input)? {
-        // An encrypted key begins with the identifier of its algorithm, and any other key with a version.
+        // An encrypted key begins with the identifier of its algorithm, and any other key with a
+        // version.
         Format::Der([SEQUENCE, _, 6, ..]) => Err(encrypted()),
         Format::Der(_) => bytes.to_vec().try_into().map_err(|_| missing("private key", what)),
         Format::Pem(text) => PrivateKeyDer::from_pem_slice(text).map_err(|error| match error {
@@ -91,7 +92,8 @@ pub(crate) fn bundled_revocation_lists(
     Ok(found)
 }
 
-/// Returns the content of a file of revocation lists. An empty file is an error, since it would end all revocations.
+/// Returns the content of a file of revocation lists. An empty file is an error, since it would end
+/// all revocations.
 pub(crate) fn revocation_lists(
     input @ (what, bytes): Input<'_>,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
@@ -100,7 +102,8 @@ pub(crate) fn revocation_lists(
     if found.is_empty() { Err(missing("revocation list", what)) } else { Ok(found) }
 }
 
-/// Describes the error without its text. The text may contain a private key whose line breaks are lost.
+/// Describes the error without its text. The text may contain a private key whose line breaks are
+/// lost.
 fn not_pem(what: &str, error: &pem::Error) -> TlsError {
     let why = match error {
         pem::Error::MissingSectionEnd { .. } => {
@@ -117,7 +120,8 @@ fn not_pem(what: &str, error: &pem::Error) -> TlsError {
 
 #[cfg(test)]
 mod tests {
-    //! The forms in which people have certificates. `testdata/make` has created the files with OpenSSL.
+    //! The forms in which people have certificates. `testdata/make` has created the files with
+    //! OpenSSL.
 
     use crate::{TlsConfig, TlsError};
 

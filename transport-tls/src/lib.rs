@@ -1,10 +1,11 @@
 //! Certificates for the transports of memberlist.
 //!
-//! [`TlsConfig`] has the certificate of a node and the CAs of its cluster. The transports over QUIC and over TCP use it
-//! for mutual TLS 1.3. Its methods for connections are meant for transports, also for those outside this project.
+//! [`TlsConfig`] has the certificate of a node and the CAs of its cluster. The transports over QUIC
+//! and over TCP use it for mutual TLS 1.3. Its methods for connections are meant for transports,
+//! also for those outside this project.
 //!
-//! The cryptography is the provider of rustls that the process has installed. Without one, it comes from the cargo feature
-//! `aws-lc-rs`, or else from the default feature `ring`.
+//! The cryptography is the provider of rustls that the process has installed. Without one, it comes
+//! from the cargo feature `aws-lc-rs`, or else from the default feature `ring`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]

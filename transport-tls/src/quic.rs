@@ -10,7 +10,8 @@ impl TlsConfig {
     /// Returns the configuration for QUIC connections that peers open.
     ///
     /// # Errors
-    /// Returns [`TlsError::NotForQuic`] if the cipher suite for the start of connections is missing.
+    /// Returns [`TlsError::NotForQuic`] if the cipher suite for the start of connections is
+    /// missing.
     pub fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
         Ok(QuicServerConfig::try_from(Arc::clone(self.server()))?)
     }

@@ -1,8 +1,10 @@
 //! Replaces the certificates of a running transport, and reports their state.
 //!
-//! TCP and QUIC share the [`Reloader`], which checks, schedules and watches new certificates. A transport only installs them.
+//! TCP and QUIC share the [`Reloader`], which checks, schedules and watches new certificates. A
+//! transport only installs them.
 //!
-//! A transport gets only certificates that its peers can accept. After any error, it keeps the current ones.
+//! A transport gets only certificates that its peers can accept. After any error, it keeps the
+//! current ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +22,8 @@ use tracing::warn;
 use crate::files::Versions;
 use crate::{TlsConfig, TlsError, TlsFiles, alerts};
 
-/// The time between two checks of watched files, and of the clock for a certificate that is not valid yet.
+/// The time between two checks of watched files, and of the clock for a certificate that is not
+/// valid yet.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_INTERVAL: Duration = Duration::from_secs(3600);
 const MAX_REJECTIONS: usize = 16;
@@ -59,7 +62,8 @@ enum Cause {
     Watch,
 }
 
-/// Replaces the certificates of one transport. Clones share their state, and do not keep the transport open.
+/// Replaces the certificates of one transport. Clones share their state, and do not keep the
+/// transport open.
 #[derive(Clone, Debug)]
 pub struct Reloader(Arc<Inner>);
 
@@ -109,10 +113,12 @@ impl Reloader {
         self.0.transport.upgrade()?.tls()
     }
 
-    /// Replaces the certificates. A transport without TLS ignores the call. Any thread may call this.
+    /// Replaces the certificates. A transport without TLS ignores the call. Any thread may call
+    /// this.
     ///
     /// # Errors
-    /// Fails if the new certificate does not pass [`TlsConfig::check`], or has another name while names are bound.
+    /// Fails if the new certificate does not pass [`TlsConfig::check`], or has another name while
+    /// names are bound.
     pub fn reload(&self, tls: TlsConfig) -> Result<Reload, TlsError> {
         self.record(self.replace(tls, &mut lock(&self.0.reloads)))
     }
@@ -127,9 +133,9 @@ impl Reloader {
 
     /// Reloads the files whenever they change, until the transport is dropped. Call this once.
     ///
-    /// A change counts when the files have been stable for a second. Errors go to the log and the metrics. Files that
-    /// cannot be read are retried every second. Files that would [cut off all peers](TlsError::WouldCutOff) wait until
-    /// no peer is connected.
+    /// A change counts when the files have been stable for a second. Errors go to the log and the
+    /// metrics. Files that cannot be read are retried every second. Files that would
+    /// [cut off all peers](TlsError::WouldCutOff) wait until no peer is connected.
     pub fn watch(&self, files: TlsFiles) {
         self.watch_with(files, drop);
     }
@@ -189,7 +195,8 @@ impl Reloader {
         let mut loaded = self.0.loaded.lock().await;
         let (versions, tls) = self.read(files, |files| (files.versions(), files.load())).await?;
 
-        // A new owner or mode does not change a version. So unread files get versions that differ from all others.
+        // A new owner or mode does not change a version. So unread files get versions that differ
+        // from all others.
         let is_unread = matches!(tls, Err(TlsError::Read { .. }));
         *loaded = Some(if is_unread { Versions::new() } else { versions });
 
@@ -310,7 +317,8 @@ impl Reloader {
         Some(status)
     }
 
-    /// Warns, at most once an hour, if the certificate is invalid or expires soon. Transports call this periodically.
+    /// Warns, at most once an hour, if the certificate is invalid or expires soon. Transports call
+    /// this periodically.
     ///
     /// The first call after a load also warns of revocation lists of unknown CAs.
     pub fn log_warnings(&self) {
@@ -348,7 +356,8 @@ impl Reloader {
     }
 }
 
-/// Returns whether a retry has failed like the attempt before it. Such a result is not reported again.
+/// Returns whether a retry has failed like the attempt before it. Such a result is not reported
+/// again.
 fn repeats_read_error(result: &Result<Reload, TlsError>, last_error: Option<String>) -> bool {
     matches!(result, Err(error @ TlsError::Read { .. }) if last_error == Some(error.to_string()))
 }

@@ -1,6 +1,7 @@
 //! Revocation lists. A list applies to the certificates of the key that has signed it.
 //!
-//! webpki selects one list by the name of its issuer, which fails if two CAs share a name. It also checks no trust anchor.
+//! webpki selects one list by the name of its issuer, which fails if two CAs share a name. It also
+//! checks no trust anchor.
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::{CertRevocationList, OwnedCertRevocationList, VerifiedPath};
@@ -77,7 +78,8 @@ impl Revocations {
         Ok(())
     }
 
-    /// Returns whether a list of this key, which has signed the certificate, contains the certificate.
+    /// Returns whether a list of this key, which has signed the certificate, contains the
+    /// certificate.
     fn revokes(&self, certificate: &Certificate<'_>, key: &[u8]) -> bool {
         let lists = self.lists.iter().filter(|list| list.parsed.issuer() == certificate.issuer);
         lists
@@ -102,7 +104,8 @@ impl Revocations {
         Ok(())
     }
 
-    /// Returns for each certificate whether it is revoked, or all its issuers among these certificates are.
+    /// Returns for each certificate whether it is revoked, or all its issuers among these
+    /// certificates are.
     pub(crate) fn find_revoked(&self, known: &[Certificate<'_>]) -> Vec<bool> {
         let issuers_of = |certificate: &Certificate<'_>| -> Vec<usize> {
             let is_issuer = |ca: &Certificate<'_>| {

@@ -72,7 +72,8 @@ impl Roots {
         cas.map(|((anchor, _), _)| anchor.clone()).collect()
     }
 
-    /// Returns the dates of the CA whose key has signed this chain. Of several such CAs, the one that expires last counts.
+    /// Returns the dates of the CA whose key has signed this chain. Of several such CAs, the one
+    /// that expires last counts.
     pub(crate) fn dates_for(
         &self,
         chain: &[CertificateDer<'_>],
@@ -95,8 +96,8 @@ impl Roots {
     /// Verifies a peer with the CAs that are currently valid.
     ///
     /// # Errors
-    /// Returns the error of `verify`. If only the dates of a CA are wrong, the error says that the CA has expired or is
-    /// not valid yet.
+    /// Returns the error of `verify`. If only the dates of a CA are wrong, the error says that the
+    /// CA has expired or is not valid yet.
     pub(crate) fn verify(
         &self,
         now: UnixTime,
@@ -161,7 +162,8 @@ impl Validity {
         (*self != Self::ALWAYS).then(|| system_time(self.not_after))
     }
 
-    /// Returns whether the last quarter of the period has begun. Automatic renewals usually come earlier.
+    /// Returns whether the last quarter of the period has begun. Automatic renewals usually come
+    /// earlier.
     pub(crate) fn ends_soon(&self, now: UnixTime) -> bool {
         let quarter = self.not_after.saturating_sub(self.not_before) / 4;
         self.not_after.saturating_sub(in_seconds(now)) < quarter.min(MAX_WARNING_TIME)

@@ -20,13 +20,14 @@ use crate::revocation::Revocations;
 use crate::roots::Roots;
 use crate::x509::Algorithms;
 
-/// Checks the chain, the dates and the signature of a peer. It does not check the name, since the dialled address
-/// does not determine it. Names are checked after the handshake.
+/// Checks the chain, the dates and the signature of a peer. It does not check the name, since the
+/// dialled address does not determine it. Names are checked after the handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterVerifier {
     roots: Arc<Roots>,
     provider: Arc<CryptoProvider>,
-    /// A verifier that trusts all CAs regardless of their dates. It is used for the other methods of the rustls traits.
+    /// A verifier that trusts all CAs regardless of their dates. It is used for the other methods
+    /// of the rustls traits.
     undated: Arc<dyn ClientCertVerifier>,
     revocations: Arc<Revocations>,
 }

@@ -48,7 +48,8 @@ impl<'a> Signed<'a> {
         verified.max()
     }
 
-    /// Returns the contents of an extension's value. `tag` is that of the field with all extensions.
+    /// Returns the contents of an extension's value. `tag` is that of the field with all
+    /// extensions.
     fn extension(&self, tag: u8, id: &[u8]) -> Option<&'a [u8]> {
         let (_, mut field) = elements(self.fields).find(|(found, _)| *found == tag)?;
         elements(contents(&mut field)?).find_map(|(_, mut extension)| {
@@ -60,7 +61,8 @@ impl<'a> Signed<'a> {
         })
     }
 
-    /// Returns the number of a revocation list, or 0 if it has none. `None` if the number is too large.
+    /// Returns the number of a revocation list, or 0 if it has none. `None` if the number is too
+    /// large.
     #[cfg(feature = "dev-certs")]
     pub(crate) fn list_number(&self) -> Option<u128> {
         let mut bytes = self.extension(LIST_EXTENSIONS, CRL_NUMBER).unwrap_or_default().iter();
@@ -101,7 +103,8 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Returns whether this CA has issued the certificate. If the signature cannot be checked, the name decides.
+    /// Returns whether this CA has issued the certificate. If the signature cannot be checked, the
+    /// name decides.
     pub(crate) fn is_issued_by(&self, subject: &[u8], key: &[u8], algorithms: Algorithms) -> bool {
         self.issuer == subject && self.signed.is_signed_by(key, algorithms) != Some(false)
     }

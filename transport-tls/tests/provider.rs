@@ -1,4 +1,5 @@
-//! The choice of rustls's provider. An installed provider is state of the process, so this test has its own binary.
+//! The choice of rustls's provider. An installed provider is state of the process, so this test has
+//! its own binary.
 
 use std::sync::Arc;
 

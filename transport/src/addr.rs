@@ -4,11 +4,11 @@ use std::net::{SocketAddr, SocketAddrV6};
 
 /// Returns the canonical form of an address.
 ///
-/// An IPv4-mapped IPv6 address becomes the IPv4 address. The IPv6 flow label is cleared. The scope of a link-local
-/// address stays, since the address cannot be reached without it.
+/// An IPv4-mapped IPv6 address becomes the IPv4 address. The IPv6 flow label is cleared. The scope
+/// of a link-local address stays, since the address cannot be reached without it.
 ///
-/// A dual-stack socket reports IPv4 peers in mapped form. Without this function, such a peer would have two addresses
-/// and count as two peers.
+/// A dual-stack socket reports IPv4 peers in mapped form. Without this function, such a peer would
+/// have two addresses and count as two peers.
 pub fn canonical_addr(addr: SocketAddr) -> SocketAddr {
     let SocketAddr::V6(v6) = addr else {
         return addr;

@@ -15,6 +15,7 @@ pub struct CertificateStatus {
     pub problem: Option<String>,
     /// Why the last reload failed. A successful reload clears the error.
     pub reload_error: Option<String>,
-    /// Peers whose handshakes have recently failed because of a certificate, with the reasons. The latest is last.
+    /// Peers whose handshakes have recently failed because of a certificate, with the reasons. The
+    /// latest is last.
     pub rejections: Vec<(IpAddr, String)>,
 }

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 
-/// The keys of a node, as [`Transport::set_cluster_keys`](crate::Transport::set_cluster_keys) receives them.
+/// The keys of a node, as [`Transport::set_cluster_keys`](crate::Transport::set_cluster_keys)
+/// receives them.
 pub trait ClusterKeys: Send + Sync {
     /// Returns one secret for each key that the node has now, the primary key's first.
     ///
-    /// Nodes with a common key have a common secret. A secret reveals nothing about its key. The list changes during a
-    /// rotation, and is empty after the node has ended.
+    /// Nodes with a common key have a common secret. A secret reveals nothing about its key. The
+    /// list changes during a rotation, and is empty after the node has ended.
     fn secrets(&self) -> Vec<[u8; 32]>;
 
     /// Returns the secret that the node most likely has after a restart too.

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Defines a struct of counts and a struct of [`Counter`]s.
 ///
-/// The first has public fields, and lists them by name with `counts`. The second has a method `snapshot` that returns
-/// the first.
+/// The first has public fields, and lists them by name with `counts`. The second has a method
+/// `snapshot` that returns the first.
 ///
 /// ```
 /// memberlist_transport::counters! {

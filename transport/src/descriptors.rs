@@ -1,8 +1,9 @@
 //! Keeps unused connections from taking the file descriptors that the process needs.
 //!
-//! The limit of descriptors belongs to the process, so all its nodes share the state of this module. A stream that stays
-//! open only to save a later handshake needs a [`Spare`]. Spares take at most a quarter of the limit. When the process
-//! still runs out of descriptors, [`reclaim`] asks their owners to close the streams.
+//! The limit of descriptors belongs to the process, so all its nodes share the state of this
+//! module. A stream that stays open only to save a later handshake needs a [`Spare`]. Spares take
+//! at most a quarter of the limit. When the process still runs out of descriptors, [`reclaim`] asks
+//! their owners to close the streams.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,8 @@ use tokio::time::{Instant, sleep};
 
 /// The time in which a task closes its connection after it was asked to.
 pub const CLOSE_TIME: Duration = Duration::from_millis(1);
-/// How long a dial waits for spares. A stream that carries a message is closed only after its answer.
+/// How long a dial waits for spares. A stream that carries a message is closed only after its
+/// answer.
 const MAX_RECLAIM_TIME: Duration = Duration::from_millis(100);
 /// Spares take at most this fraction of the limit. Connections for packets may take half of it.
 const SPARE_DIVISOR: usize = 4;
@@ -21,7 +23,8 @@ const SPARE_DIVISOR: usize = 4;
 static SPARES: AtomicUsize = AtomicUsize::new(0);
 static SHORTAGE: Notify = Notify::const_new();
 
-/// Returns the number of file descriptors that this process may open, or `usize::MAX` without a limit.
+/// Returns the number of file descriptors that this process may open, or `usize::MAX` without a
+/// limit.
 pub fn limit() -> usize {
     #[cfg(unix)]
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {

@@ -8,8 +8,9 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// The packet is larger than [`Transport::max_packet_bytes`](crate::Transport::max_packet_bytes)
-    /// allows for this peer. Nothing was sent.
+    /// The packet is larger than
+    /// [`Transport::max_packet_bytes`](crate::Transport::max_packet_bytes) allows for this peer.
+    /// Nothing was sent.
     #[error("packet of {len} bytes to {to} exceeds the transport's limit of {limit} bytes")]
     TooLarge {
         /// The destination.
@@ -19,8 +20,8 @@ pub enum SendError {
         /// The limit in bytes at that time.
         limit: usize,
     },
-    /// The operating system or the connection refused the packet, for example with "network unreachable". The failure
-    /// detector counts this as a failure to reach the peer.
+    /// The operating system or the connection refused the packet, for example with "network
+    /// unreachable". The failure detector counts this as a failure to reach the peer.
     #[error("could not send a packet to {to}: {source}")]
     Io {
         /// The destination.
@@ -40,7 +41,8 @@ pub enum RecvError {
     /// The transport was closed. Every later call returns the same error.
     #[error("the transport is closed")]
     Closed,
-    /// A temporary error, for example no free file descriptor for a new stream. The caller may try again.
+    /// A temporary error, for example no free file descriptor for a new stream. The caller may try
+    /// again.
     #[error("receive failed: {0}")]
     Io(#[from] io::Error),
 }
@@ -70,10 +72,12 @@ pub enum OpenError {
     Closed,
 }
 
-/// The cause of an [`io::Error`] if a process runs at the peer's address, and one side has rejected the other's handshake.
+/// The cause of an [`io::Error`] if a process runs at the peer's address, and one side has rejected
+/// the other's handshake.
 ///
-/// A transport wraps its reason in this type, both in [`OpenError::Io`] and in the errors of a stream. The node then
-/// reports that the peer has rejected it, and not that the peer is unreachable.
+/// A transport wraps its reason in this type, both in [`OpenError::Io`] and in the errors of a
+/// stream. The node then reports that the peer has rejected it, and not that the peer is
+/// unreachable.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct HandshakeRejection(pub String);

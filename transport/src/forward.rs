@@ -2,7 +2,8 @@
 
 /// Implements each method of `Transport` whose signature has no stream. It is not a stable API.
 ///
-/// The macro `$dispatch!(self, |inner| call)` must evaluate the call with the content of any variant.
+/// The macro `$dispatch!(self, |inner| call)` must evaluate the call with the content of any
+/// variant.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! forward_to_variants {

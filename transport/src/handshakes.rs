@@ -49,8 +49,8 @@ pub struct HandshakeSlot {
 impl HandshakeSlot {
     /// Takes a place. Returns `None` if this source has too many.
     ///
-    /// If there are too many in total, the oldest handshake is dropped. A regular handshake ends after a few round
-    /// trips, so the oldest ones are likely to belong to an attacker.
+    /// If there are too many in total, the oldest handshake is dropped. A regular handshake ends
+    /// after a few round trips, so the oldest ones are likely to belong to an attacker.
     pub fn take(
         handshakes: &Arc<Mutex<Handshakes>>,
         ip: IpAddr,
@@ -92,8 +92,8 @@ impl Drop for HandshakeSlot {
     }
 }
 
-/// Returns the source for the limits. This is an IPv4 address, or the /64 network of an IPv6 address, since one host
-/// may use all addresses of such a network.
+/// Returns the source for the limits. This is an IPv4 address, or the /64 network of an IPv6
+/// address, since one host may use all addresses of such a network.
 fn source_of(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => ip,

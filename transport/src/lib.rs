@@ -1,15 +1,17 @@
 //! The interface between memberlist and the network.
 //!
-//! A [`Transport`] carries *packets* and *streams*. Packets may be lost, duplicated or reordered. Streams are
-//! reliable. The trait does not depend on the protocol that runs over it.
+//! A [`Transport`] carries *packets* and *streams*. Packets may be lost, duplicated or reordered.
+//! Streams are reliable. The trait does not depend on the protocol that runs over it.
 //!
 //! - [`Transport`] is the trait. Its documentation is the contract for implementations.
 //! - [`Wrapper`] changes or observes a part of another transport.
 //! - [`memory`] is a network inside the process, with delay, loss and partitions, for tests.
-//! - [`ip`], [`TimedStream`], [`concerns_one_peer`] and [`counters!`] are shared by transports over IP sockets.
+//! - [`ip`], [`TimedStream`], [`concerns_one_peer`] and [`counters!`] are shared by transports over
+//!   IP sockets.
 //! - [`conformance`] checks an implementation against the contract.
 //!
-//! Items that this reference hides are shared by the crates of this library. They can change in any release.
+//! Items that this reference hides are shared by the crates of this library. They can change in any
+//! release.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]
@@ -74,8 +76,8 @@ pub use wrapper::{StreamInfo, StreamWrapper, Wrapped, WrappedStream, Wrapper};
 
 /// The receiver of a packet or stream.
 ///
-/// A transport that authenticates peers with TLS uses `name` to choose the server name and to check the certificate.
-/// Other transports ignore it.
+/// A transport that authenticates peers with TLS uses `name` to choose the server name and to check
+/// the certificate. Other transports ignore it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Destination {
     /// The peer's advertised address.
@@ -102,11 +104,11 @@ impl fmt::Display for Destination {
 /// The sender of a packet or stream.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Source {
-    /// The sender's address as the transport sees it. An answer to a packet can be sent to this address. For a stream
-    /// it may be an ephemeral port.
+    /// The sender's address as the transport sees it. An answer to a packet can be sent to this
+    /// address. For a stream it may be an ephemeral port.
     pub addr: SocketAddr,
-    /// The name that the transport has *verified*, for example with a certificate. `None` if it verifies no names. A
-    /// name that the peer only claims never appears here.
+    /// The name that the transport has *verified*, for example with a certificate. `None` if it
+    /// verifies no names. A name that the peer only claims never appears here.
     pub authenticated_name: Option<EcoString>,
 }
 
@@ -131,31 +133,33 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for S {}
 ///
 /// # Contract
 ///
-/// **Packets** are datagrams. They may be lost, repeated or reordered without an error. A packet that arrives is
-/// whole: never a part of a packet, and never two packets joined. A packet of zero bytes is never delivered. Packets
-/// between two nodes do not wait for an open stream between them.
+/// **Packets** are datagrams. They may be lost, repeated or reordered without an error. A packet
+/// that arrives is whole: never a part of a packet, and never two packets joined. A packet of zero
+/// bytes is never delivered. Packets between two nodes do not wait for an open stream between them.
 ///
 /// **Streams** are bidirectional and reliable, as TCP connections are.
-/// - Each direction is closed on its own by `shutdown`. After the peer's `shutdown`, a read returns 0 bytes.
-/// - Dropping a stream without `shutdown` may discard bytes that the peer has not read. The peer's reads and writes
-///   then end, with or without an error.
-/// - The dialling side writes first. The accepting side may see a stream only when its first byte or its end arrives.
+/// - Each direction is closed on its own by `shutdown`. After the peer's `shutdown`, a read returns
+///   0 bytes.
+/// - Dropping a stream without `shutdown` may discard bytes that the peer has not read. The peer's
+///   reads and writes then end, with or without an error.
+/// - The dialling side writes first. The accepting side may see a stream only when its first byte
+///   or its end arrives.
 /// - Packets and streams have no common order, and neither have two streams.
 ///
-/// **Limits.** A packet of at most [`max_packet_bytes`](Self::max_packet_bytes) is never refused with
-/// [`SendError::TooLarge`]. An implementation bounds its own queues. It drops *packets*, not streams, when a queue is
-/// full.
+/// **Limits.** A packet of at most [`max_packet_bytes`](Self::max_packet_bytes) is never refused
+/// with [`SendError::TooLarge`]. An implementation bounds its own queues. It drops *packets*, not
+/// streams, when a queue is full.
 ///
-/// **Cancel safety.** Every future may be dropped before it is ready. A later call still receives the packets and
-/// inbound streams. A cancelled dial leaves no stream open.
+/// **Cancel safety.** Every future may be dropped before it is ready. A later call still receives
+/// the packets and inbound streams. A cancelled dial leaves no stream open.
 ///
 /// **Concurrency.** All methods may be called at the same time, with one exception:
-/// [`poll_recv_packet`](Self::poll_recv_packet) and [`accept_stream`](Self::accept_stream) have one caller each,
-/// since only the last waker is kept.
+/// [`poll_recv_packet`](Self::poll_recv_packet) and [`accept_stream`](Self::accept_stream) have one
+/// caller each, since only the last waker is kept.
 ///
-/// **Close.** When [`close`](Self::close) returns, the local ports are free, nothing more is received or sent, and
-/// waiting calls have returned `Closed`. It may be called more than once. Streams that were returned before belong to
-/// the caller, and `close` need not end them.
+/// **Close.** When [`close`](Self::close) returns, the local ports are free, nothing more is
+/// received or sent, and waiting calls have returned `Closed`. It may be called more than once.
+/// Streams that were returned before belong to the caller, and `close` need not end them.
 ///
 /// **Addresses** are canonical: an IPv4 address never appears as an IPv4-mapped IPv6 address.
 ///
@@ -169,9 +173,9 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Sends one packet.
     ///
-    /// The future is ready when the network has taken the packet. The packet may still be lost. An implementation
-    /// does not block for long: if a buffer is full, it drops the packet. The caller may drop the future, and the
-    /// packet with it.
+    /// The future is ready when the network has taken the packet. The packet may still be lost. An
+    /// implementation does not block for long: if a buffer is full, it drops the packet. The caller
+    /// may drop the future, and the packet with it.
     ///
     /// # Errors
     /// - [`SendError::TooLarge`] if the packet exceeds the limit for this peer.
@@ -185,8 +189,8 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Receives one packet into the caller's buffer, and returns its length and source.
     ///
-    /// The buffer is only used during the call. So many nodes can share one, for example in a thread-local. It needs
-    /// at least 65,536 bytes: a packet that does not fit is dropped.
+    /// The buffer is only used during the call. So many nodes can share one, for example in a
+    /// thread-local. It needs at least 65,536 bytes: a packet that does not fit is dropped.
     ///
     /// # Errors
     /// - [`RecvError::Closed`] after [`close`](Self::close), at every call.
@@ -197,7 +201,8 @@ pub trait Transport: Send + Sync + 'static {
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>>;
 
-    /// Returns the size in bytes of the largest packet that can be sent to this peer now. It may change over time.
+    /// Returns the size in bytes of the largest packet that can be sent to this peer now. It may
+    /// change over time.
     fn max_packet_bytes(&self, to: &Destination) -> usize;
 
     /// Opens a stream to a peer within `timeout`.
@@ -228,9 +233,9 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Checks whether the address of this node has changed, and returns the current one.
     ///
-    /// [`advertise_addr`](Self::advertise_addr) returns the same address from then on. A node calls this method every
-    /// 30 s, before it joins, and after [`interfaces_changed`](Self::interfaces_changed). The default keeps the
-    /// address.
+    /// [`advertise_addr`](Self::advertise_addr) returns the same address from then on. A node calls
+    /// this method every 30 s, before it joins, and after
+    /// [`interfaces_changed`](Self::interfaces_changed). The default keeps the address.
     ///
     /// # Errors
     /// Fails if this node cannot be reached at its address any more, and has no other one.
@@ -238,10 +243,12 @@ pub trait Transport: Send + Sync + 'static {
         Ok(self.advertise_addr())
     }
 
-    /// Reports whether members reach this node at its address. It is `None` if the node has no members.
+    /// Reports whether members reach this node at its address. It is `None` if the node has no
+    /// members.
     ///
-    /// A node calls this method before each [`renew_advertise_addr`](Self::renew_advertise_addr). A transport with
-    /// several addresses should keep one that members reach. The default does nothing.
+    /// A node calls this method before each [`renew_advertise_addr`](Self::renew_advertise_addr). A
+    /// transport with several addresses should keep one that members reach. The default does
+    /// nothing.
     fn set_reached(&self, is_reached: Option<bool>) {
         let _ = is_reached;
     }
@@ -253,38 +260,45 @@ pub trait Transport: Send + Sync + 'static {
 
     // ---- sizes of packets
 
-    /// Returns a size in bytes that [`max_packet_bytes`](Self::max_packet_bytes) is never below, for any peer.
+    /// Returns a size in bytes that [`max_packet_bytes`](Self::max_packet_bytes) is never below,
+    /// for any peer.
     ///
-    /// Packets for all members must fit this size. It is constant. The default is the limit for packets to this node
-    /// itself, which suits transports with one limit for all peers.
+    /// Packets for all members must fit this size. It is constant. The default is the limit for
+    /// packets to this node itself, which suits transports with one limit for all peers.
     fn assured_packet_bytes(&self) -> usize {
         self.max_packet_bytes(&self.advertise_addr().into())
     }
 
-    /// Returns the size in bytes up to which packets reach every peer. Larger packets may be lost without an error.
+    /// Returns the size in bytes up to which packets reach every peer. Larger packets may be lost
+    /// without an error.
     ///
-    /// A node sends larger packets only for messages that need them, and checks whether they arrive. The default is
-    /// `None`: the transport itself makes sure that all packets up to the limit can arrive.
+    /// A node sends larger packets only for messages that need them, and checks whether they
+    /// arrive. The default is `None`: the transport itself makes sure that all packets up to the
+    /// limit can arrive.
     fn safe_packet_bytes(&self) -> Option<usize> {
         None
     }
 
     // ---- crash detection
 
-    /// Returns whether this transport shows that a peer's process has exited. Nodes use this to detect crashes at once.
+    /// Returns whether this transport shows that a peer's process has exited. Nodes use this to
+    /// detect crashes at once.
     ///
-    /// Then the operating system closes the [idle streams](Self::make_idle) of a process that ends, and
-    /// [`check_process`](Self::check_process) is refused. The default is `false`: probes find the crashes. A
-    /// transport over TCP returns [`ip::TCP_SHOWS_CRASHES`], which is `false` on Windows.
+    /// Then the operating system closes the [idle streams](Self::make_idle) of a process that ends,
+    /// and [`check_process`](Self::check_process) is refused. The default is `false`: probes find
+    /// the crashes. A transport over TCP returns [`ip::TCP_SHOWS_CRASHES`], which is `false` on
+    /// Windows.
     fn shows_crashes(&self) -> bool {
         false
     }
 
-    /// Turns a stream into an idle stream, which stays open for a long time and shows the end of the peer's process.
+    /// Turns a stream into an idle stream, which stays open for a long time and shows the end of
+    /// the peer's process.
     ///
-    /// Both sides call this at the same point of their exchange. The dialling side passes the receiver as `to`, the
-    /// accepting side passes `None`. An idle stream has no time limits, and does not count towards a limit for the
-    /// number of streams. Nodes call this only if [`shows_crashes`](Self::shows_crashes) returns `true`.
+    /// Both sides call this at the same point of their exchange. The dialling side passes the
+    /// receiver as `to`, the accepting side passes `None`. An idle stream has no time limits, and
+    /// does not count towards a limit for the number of streams. Nodes call this only if
+    /// [`shows_crashes`](Self::shows_crashes) returns `true`.
     ///
     /// The default returns the stream unchanged.
     ///
@@ -305,8 +319,8 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// # Errors
     /// The same as for [`open_stream`](Self::open_stream). [`OpenError::Io`] with
-    /// [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) means that the peer's operating system has no such
-    /// process.
+    /// [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) means that the peer's operating
+    /// system has no such process.
     fn check_process(
         &self,
         to: &Destination,
@@ -319,24 +333,29 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns whether the first packet to a peer costs a connection, as it does over QUIC.
     ///
-    /// Then a node sends most packets to a few peers. All nodes choose these peers alike, so that both ends use a
-    /// connection. The default is `false`: a packet to a new peer costs no more than any other, as over UDP.
+    /// Then a node sends most packets to a few peers. All nodes choose these peers alike, so that
+    /// both ends use a connection. The default is `false`: a packet to a new peer costs no more
+    /// than any other, as over UDP.
     fn needs_connections(&self) -> bool {
         false
     }
 
-    /// Reports that the node has accepted the packet that [`poll_recv_packet`](Self::poll_recv_packet) returned last.
+    /// Reports that the node has accepted the packet that
+    /// [`poll_recv_packet`](Self::poll_recv_packet) returned last.
     ///
-    /// The packet had the cluster's label and key, if any, and was no replay. So a transport without certificates can
-    /// trust the connection that carried the packet. The default does nothing.
+    /// The packet had the cluster's label and key, if any, and was no replay. So a transport
+    /// without certificates can trust the connection that carried the packet. The default does
+    /// nothing.
     fn confirm_packet(&self, source: &Source) {
         let _ = source;
     }
 
-    /// Reports that the node no longer needs its present connections, except those to these addresses.
+    /// Reports that the node no longer needs its present connections, except those to these
+    /// addresses.
     ///
-    /// A node calls this once after its join, if it [needs connections](Self::needs_connections) and the cluster is large.
-    /// The transport may close the connections that are unused. The default does nothing.
+    /// A node calls this once after its join, if it [needs connections](Self::needs_connections)
+    /// and the cluster is large. The transport may close the connections that are unused. The
+    /// default does nothing.
     fn release_connections(&self, except: &[SocketAddr]) {
         let _ = except;
     }
@@ -347,7 +366,8 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether a new stream costs more than a message on an open one, as it does over TCP and QUIC.
+    /// Returns whether a new stream costs more than a message on an open one, as it does over TCP
+    /// and QUIC.
     ///
     /// The default is `false`.
     #[deprecated(
@@ -366,26 +386,31 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether the transport authenticates its peers with the node's keys. The default is `false`.
+    /// Returns whether the transport authenticates its peers with the node's keys. The default is
+    /// `false`.
     ///
-    /// Then a node starts only with keys, always rejects plaintext, and calls [`set_cluster_keys`](Self::set_cluster_keys).
+    /// Then a node starts only with keys, always rejects plaintext, and calls
+    /// [`set_cluster_keys`](Self::set_cluster_keys).
     fn needs_cluster_keys(&self) -> bool {
         false
     }
 
-    /// Receives the node's keys once, at its start, if the transport [needs them](Self::needs_cluster_keys).
+    /// Receives the node's keys once, at its start, if the transport
+    /// [needs them](Self::needs_cluster_keys).
     fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
         let _ = keys;
     }
 
     /// Returns this node's authenticated name, if any.
     ///
-    /// Peers see it as [`Source::authenticated_name`]. They reject messages of a node that uses another name.
+    /// Peers see it as [`Source::authenticated_name`]. They reject messages of a node that uses
+    /// another name.
     fn own_name(&self) -> Option<EcoString> {
         None
     }
 
-    /// Returns the state of this node's certificates, if it has any. The node calls this for each update of its metrics.
+    /// Returns the state of this node's certificates, if it has any. The node calls this for each
+    /// update of its metrics.
     fn certificate_status(&self) -> Option<CertificateStatus> {
         None
     }
@@ -399,17 +424,20 @@ pub trait Transport: Send + Sync + 'static {
         let _ = labels;
     }
 
-    /// Writes the transport's own metrics to the current recorder of the crate `metrics`. The default writes none.
+    /// Writes the transport's own metrics to the current recorder of the crate `metrics`. The
+    /// default writes none.
     ///
-    /// A node calls this with its own recorder as the current one, each time it updates its counters.
+    /// A node calls this with its own recorder as the current one, each time it updates its
+    /// counters.
     fn write_metrics(&self) {}
 
     // ---- simulation
 
-    /// Returns the simulated process of a transport on a [`MemoryNetwork`](crate::memory::MemoryNetwork).
+    /// Returns the simulated process of a transport on a
+    /// [`MemoryNetwork`](crate::memory::MemoryNetwork).
     ///
-    /// A node takes the seed of its random choices from the process, and pauses while the process is frozen.
-    /// The default is `None`: the node uses the system's random numbers.
+    /// A node takes the seed of its random choices from the process, and pauses while the process
+    /// is frozen. The default is `None`: the node uses the system's random numbers.
     fn memory_process(&self) -> Option<memory::MemoryProcess> {
         None
     }

@@ -22,8 +22,9 @@ const UNNAMED: &[i32] = {
 
 /// Returns whether an error of `accept` or `recv_from` concerns one peer, and not the socket.
 ///
-/// Systems report by these calls that a connection ended before it was accepted, or that an earlier packet did not
-/// arrive. The caller repeats the call at once. After any other error, such as exhausted file descriptors, it waits first.
+/// Systems report by these calls that a connection ended before it was accepted, or that an earlier
+/// packet did not arrive. The caller repeats the call at once. After any other error, such as
+/// exhausted file descriptors, it waits first.
 pub fn concerns_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     let named = matches!(
@@ -41,7 +42,8 @@ pub fn concerns_one_peer(error: &io::Error) -> bool {
 
 /// Works like [`concerns_one_peer`] for the UDP sockets of the transports.
 ///
-/// Each failed `accept` consumes a connection. But a receive can fail for good, and must then not be repeated at once.
+/// Each failed `accept` consumes a connection. But a receive can fail for good, and must then not
+/// be repeated at once.
 pub fn concerns_one_packet(error: &io::Error) -> bool {
     #[cfg(unix)]
     if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOPROTOOPT)) {
@@ -52,8 +54,8 @@ pub fn concerns_one_packet(error: &io::Error) -> bool {
 
 /// Returns whether an error of `send_to` means that the queue of the network interface is full.
 ///
-/// macOS and the BSDs report this, while Linux drops the packet silently. The packet is lost, but the peer has no part in
-/// the error.
+/// macOS and the BSDs report this, while Linux drops the packet silently. The packet is lost, but
+/// the peer has no part in the error.
 pub fn is_send_queue_full(error: &io::Error) -> bool {
     #[cfg(unix)]
     let code = libc::ENOBUFS;

@@ -14,8 +14,8 @@ use crate::{Counter, RecvError, Source};
 /// The size in bytes of the largest packet that is received, as a datagram or on a stream.
 pub const MAX_PACKET_BYTES: usize = 65_507;
 
-/// The average memory for each packet in the queue. It is more than a datagram on any usual path. Packets on streams
-/// can be larger.
+/// The average memory for each packet in the queue. It is more than a datagram on any usual path.
+/// Packets on streams can be larger.
 const BYTES_PER_PACKET: usize = 2048;
 
 /// The part of a queue that one connection uses. It is changed only under the queue's lock.
@@ -44,8 +44,8 @@ struct Received {
     share: Share,
 }
 
-/// The received packets of all connections, in the order of arrival. One connection can fill a quarter at most, so a
-/// flood from one peer leaves room for the others.
+/// The received packets of all connections, in the order of arrival. One connection can fill a
+/// quarter at most, so a flood from one peer leaves room for the others.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct PacketQueue {
@@ -99,7 +99,8 @@ impl PacketQueue {
         true
     }
 
-    /// Moves the next packet into `buf`. Packets that exceed the buffer are dropped, and counted in `unfit`.
+    /// Moves the next packet into `buf`. Packets that exceed the buffer are dropped, and counted in
+    /// `unfit`.
     ///
     /// # Errors
     /// Returns [`RecvError::Closed`] after [`close`](Self::close).
@@ -143,8 +144,8 @@ impl PacketQueue {
         }
     }
 
-    /// Marks the connection of the packet that was removed last, if the packet has this source. Returns whether this is the
-    /// first confirmed packet of the connection.
+    /// Marks the connection of the packet that was removed last, if the packet has this source.
+    /// Returns whether this is the first confirmed packet of the connection.
     pub fn confirm(&self, source: &Source) -> bool {
         let state = lock(&self.state);
         let Some((addr, share)) = &state.last else { return false };

@@ -32,8 +32,9 @@ impl RateLimit {
         Self { further: most.saturating_sub(1), ..Self::default() }
     }
 
-    /// Returns the number of suppressed lines since the last one, or `None` if this line must be suppressed. Log lines
-    /// omit a number that is `None`, so that they mention no suppressed lines if there are none.
+    /// Returns the number of suppressed lines since the last one, or `None` if this line must be
+    /// suppressed. Log lines omit a number that is `None`, so that they mention no suppressed lines
+    /// if there are none.
     pub fn allow(&self) -> Option<Option<NonZeroU64>> {
         let mut interval = lock(&self.interval);
         if interval.since.is_none_or(|since| since.elapsed() >= SPACING) {

@@ -25,7 +25,8 @@ pub struct StreamTimeouts {
 impl StreamTimeouts {
     /// Warns of a [`total`](Self::total) below two minutes.
     ///
-    /// A node adds requests to a stream for one minute, and the last of them needs time for its answer.
+    /// A node adds requests to a stream for one minute, and the last of them needs time for its
+    /// answer.
     pub fn warn_if_too_short(total: Option<Duration>) {
         if let Some(stream_timeout) = total.filter(|total| *total < Duration::from_secs(120)) {
             tracing::warn!(target: "memberlist", ?stream_timeout,
@@ -35,11 +36,12 @@ impl StreamTimeouts {
     }
 }
 
-/// A stream whose reads and writes fail with [`io::ErrorKind::TimedOut`] when they wait too long, or when the stream
-/// exists for too long.
+/// A stream whose reads and writes fail with [`io::ErrorKind::TimedOut`] when they wait too long,
+/// or when the stream exists for too long.
 ///
-/// Transports return it, so that a peer that stalls does not hold resources forever. The time is checked only while
-/// the stream is read or written. A stream that is neither used nor dropped stays open.
+/// Transports return it, so that a peer that stalls does not hold resources forever. The time is
+/// checked only while the stream is read or written. A stream that is neither used nor dropped
+/// stays open.
 pub struct TimedStream<S> {
     // Declared before `_slot`, so that the connection closes before its slot becomes free.
     inner: S,
@@ -173,13 +175,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
     }
 }
 
-/// The timeout of one direction. Each has its own timer, since two tasks may poll the halves of a split stream.
+/// The timeout of one direction. Each has its own timer, since two tasks may poll the halves of a
+/// split stream.
 struct WaitLimit {
     limit: Duration,
     /// When the current wait times out.
     due: Option<Instant>,
-    /// The timer is created at the first wait. It is reset only when it fires, or when it has to fire earlier. Most
-    /// reads end long before that, and a reset for each read would cost more than the read.
+    /// The timer is created at the first wait. It is reset only when it fires, or when it has to
+    /// fire earlier. Most reads end long before that, and a reset for each read would cost more
+    /// than the read.
     timer: Option<Pin<Box<Sleep>>>,
 }
 

@@ -30,8 +30,9 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(super) name: Option<String>,
 
-    /// Read settings from a TOML or JSON file: the fields of the library's Config, those of the protocol in
-    /// [protocol], its TransportConfig in [transport], and these flags in [agent]. Flags on the command line win
+    /// Read settings from a TOML or JSON file: the fields of the library's Config, those of the
+    /// protocol in [protocol], its TransportConfig in [transport], and these flags in [agent].
+    /// Flags on the command line win
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -47,13 +48,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_bind)]
     pub(super) bind: Option<SocketAddr>,
 
-    /// The address at which other nodes reach this one, behind NAT or a port mapping. Without a port, or with
-    /// port 0, it has the bound port
+    /// The address at which other nodes reach this one, behind NAT or a port mapping. Without a
+    /// port, or with port 0, it has the bound port
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_advertise)]
     pub(super) advertise: Option<SocketAddr>,
 
-    /// A running member to join, as [name/]host[:port]. Can be repeated, or list several with commas. The agent retries while it is alone,
-    /// contacts it from time to time to heal splits, and resolves host names again each time
+    /// A running member to join, as [name/]host[:port]. Can be repeated, or list several with
+    /// commas. The agent retries while it is alone, contacts it from time to time to heal splits,
+    /// and resolves host names again each time
     #[arg(long, value_name = "ADDR")]
     pub(crate) join: Vec<String>,
 
@@ -65,7 +67,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TEXT")]
     pub(super) meta: Option<String>,
 
-    /// The zone of this node, such as eu-west-1a. If all members name theirs, most traffic stays in its zone
+    /// The zone of this node, such as eu-west-1a. If all members name theirs, most traffic stays in
+    /// its zone
     #[arg(long, value_name = "ZONE")]
     pub(super) zone: Option<String>,
 
@@ -73,10 +76,10 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Serve a status page at http://ADDR:PORT/, metrics for Prometheus at /metrics, and probes at /healthz and
-    /// /readyz. Port 0 chooses a free port, and `[::]` stands for all addresses of IPv4 and IPv6.
-    /// The page is read-only and has NO AUTHENTICATION: anybody who can connect sees the names, addresses
-    /// and meta of all members. Prefer 127.0.0.1
+    /// Serve a status page at http://ADDR:PORT/, metrics for Prometheus at /metrics, and probes at
+    /// /healthz and /readyz. Port 0 chooses a free port, and `[::]` stands for all addresses of
+    /// IPv4 and IPv6. The page is read-only and has NO AUTHENTICATION: anybody who can connect sees
+    /// the names, addresses and meta of all members. Prefer 127.0.0.1
     #[arg(long, value_name = "ADDR:PORT", value_parser = address::parse_with_port)]
     pub(crate) http: Option<SocketAddr>,
 
@@ -109,8 +112,8 @@ pub(crate) struct Args {
     #[arg(skip)]
     pub(super) given: toml::Table,
 
-    /// The flags for certificates in the settings file. `tls` has only the typed ones, since a directory in one place
-    /// replaces the files in the other.
+    /// The flags for certificates in the settings file. `tls` has only the typed ones, since a
+    /// directory in one place replaces the files in the other.
     #[arg(skip)]
     pub(super) tls_in_file: TlsFlags,
 
@@ -186,7 +189,8 @@ impl Args {
         Refusal::bad(self.with_names_of_file(&error))
     }
 
-    /// Returns an error with the entries of the settings file instead of the flags that they stand for.
+    /// Returns an error with the entries of the settings file instead of the flags that they stand
+    /// for.
     pub(crate) fn with_names_of_file(&self, error: &str) -> String {
         self.file.as_ref().map_or_else(|| error.to_owned(), |file| file.flags.rename_in(error))
     }

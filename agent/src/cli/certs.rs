@@ -14,14 +14,14 @@ use memberlist::security::durable::{self, Access};
 
 use crate::text_file;
 
-/// Makes certificates for development: a CA, unless the directory has one, and a certificate for each node. They are
-/// valid for 90 days. Anybody who has ca.key can admit nodes. It is needed to make more certificates, not to run
-/// nodes.
+/// Makes certificates for development: a CA, unless the directory has one, and a certificate for
+/// each node. They are valid for 90 days. Anybody who has ca.key can admit nodes. It is needed to
+/// make more certificates, not to run nodes.
 #[derive(Parser, Debug)]
 #[command(bin_name = "memberlist-agent certs", subcommand_negates_reqs = true)]
 pub(crate) struct Certs {
-    /// The directory for ca.pem, ca.key and ca.crl, and for NAME.pem and NAME.key of each node. Required. A new CA
-    /// creates it
+    /// The directory for ca.pem, ca.key and ca.crl, and for NAME.pem and NAME.key of each node.
+    /// Required. A new CA creates it
     #[arg(long, value_name = "DIR", global = true)]
     out: Option<PathBuf>,
 
@@ -33,8 +33,8 @@ pub(crate) struct Certs {
     #[arg(long)]
     dirs: bool,
 
-    /// Replace existing files of the nodes. The CA stays the same. NAME.replaced keeps the former certificates, which
-    /// stay valid unless they are revoked
+    /// Replace existing files of the nodes. The CA stays the same. NAME.replaced keeps the former
+    /// certificates, which stay valid unless they are revoked
     #[arg(long)]
     force: bool,
 
@@ -44,7 +44,8 @@ pub(crate) struct Certs {
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
-    /// Add all certificates of these nodes to the revocation list ca.crl, also in the directory of each node
+    /// Add all certificates of these nodes to the revocation list ca.crl, also in the directory of
+    /// each node
     Revoke {
         /// The names of the nodes
         #[arg(value_name = "NAME", required = true)]
@@ -112,8 +113,8 @@ impl Certs {
         Ok(())
     }
 
-    /// Creates the content of all files, then writes them and prints their paths. After an error in a certificate or a
-    /// list, nothing is written.
+    /// Creates the content of all files, then writes them and prints their paths. After an error in
+    /// a certificate or a list, nothing is written.
     pub(crate) fn make(&self) -> Result<ExitCode, String> {
         let pems = match &self.action {
             Some(Action::Revoke { names }) => self.revoke(names)?,
@@ -193,7 +194,8 @@ impl Certs {
         Ok(Some(Pem::update(path, format!("{earlier}{}\n", old.trim_end()))))
     }
 
-    /// Returns the CA's certificate and list for the directory of a node, unless the directory has them.
+    /// Returns the CA's certificate and list for the directory of a node, unless the directory has
+    /// them.
     fn copies_of_ca(&self, ca: &ClusterCa, name: &str) -> Result<Vec<Pem>, String> {
         let dir = self.out().join(name);
         let mut pems = Vec::new();
@@ -211,7 +213,8 @@ impl Certs {
         Ok(pems)
     }
 
-    /// Returns the new revocation list, for the CA and for the directory of each node that trusts the CA.
+    /// Returns the new revocation list, for the CA and for the directory of each node that trusts
+    /// the CA.
     fn revoke(&self, names: &[String]) -> Result<Vec<Pem>, String> {
         let out = self.out();
         let no_ca =
@@ -275,8 +278,8 @@ impl Certs {
 }
 
 impl Pem {
-    /// Returns the two files of a certificate. The key is written first, so that a certificate never exists without its
-    /// key.
+    /// Returns the two files of a certificate. The key is written first, so that a certificate
+    /// never exists without its key.
     fn pair([cert_path, key_path]: [PathBuf; 2], cert: &str, key: &str) -> [Self; 2] {
         let pem = |path, text: &str, secret| Self {
             path,
@@ -292,8 +295,8 @@ impl Pem {
         Self { path, text, secret: false, replaces: true }
     }
 
-    /// Writes the file. An existing file is replaced in one step, so that a running agent reads either the old or the
-    /// new one.
+    /// Writes the file. An existing file is replaced in one step, so that a running agent reads
+    /// either the old or the new one.
     fn write(&self, force: bool) -> io::Result<()> {
         self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
         if !force || self.path.symlink_metadata().is_err() {

@@ -46,7 +46,8 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Reads a file, but none of the files that it names. `known` has the names that are allowed in `agent`.
+    /// Reads a file, but none of the files that it names. `known` has the names that are allowed in
+    /// `agent`.
     pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
         let mut file = Self { path: path.to_owned(), ..Self::default() };
         let bytes = text_file::read_settings(path).map_err(|error| file.error(error))?;
@@ -73,7 +74,8 @@ impl ConfigFile {
             return Ok(file);
         }
 
-        // The message also has the errors of the other settings, so that users can correct all of them at once.
+        // The message also has the errors of the other settings, so that users can correct all of
+        // them at once.
         errors.extend(file.config(None).err());
         Err(file.error(errors.join("; ")))
     }
@@ -88,7 +90,8 @@ impl ConfigFile {
         self.settings.get("name")?.as_str()
     }
 
-    /// Returns the settings of the node, without name and keys. `preset` overrides that of the file.
+    /// Returns the settings of the node, without name and keys. `preset` overrides that of the
+    /// file.
     pub(crate) fn config(&self, preset: Option<&str>) -> Result<Config, String> {
         let mut settings = self.settings.clone();
         settings.remove("name");
@@ -123,7 +126,8 @@ fn parse(path: &Path, text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-/// Returns an error text with the line number. The line itself is not repeated, because it may contain a key.
+/// Returns an error text with the line number. The line itself is not repeated, because it may
+/// contain a key.
 fn toml_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start));
     match before {

@@ -29,7 +29,8 @@ impl FileFlags {
         }
     }
 
-    /// Replaces the flags in an error by the entries of the file, since the user has not typed them.
+    /// Replaces the flags in an error by the entries of the file, since the user has not typed
+    /// them.
     pub(crate) fn rename_in(&self, error: &str) -> String {
         let mut renamed = String::new();
         let mut rest = error;

@@ -38,7 +38,8 @@ pub(super) fn table(command: &Command, matches: &ArgMatches) -> toml::Table {
     command.get_arguments().filter_map(entry).collect()
 }
 
-/// Returns the values of a flag: in their normal form for some types, and otherwise as they were written.
+/// Returns the values of a flag: in their normal form for some types, and otherwise as they were
+/// written.
 fn values(matches: &ArgMatches, id: &str) -> Vec<Value> {
     let as_written = || {
         let texts = matches.get_raw(id).into_iter().flatten();

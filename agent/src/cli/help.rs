@@ -74,8 +74,9 @@ fn overview() -> String {
     )
 }
 
-/// Corrects the script for bash. `clap_complete` 4.6 writes the labels of subcommands in two ways if the name of the
-/// program has a hyphen, so the script would never find them (clap-rs/clap#6421).
+/// Corrects the script for bash. `clap_complete` 4.6 writes the labels of subcommands in two ways
+/// if the name of the program has a hyphen, so the script would never find them
+/// (clap-rs/clap#6421).
 fn with_equal_labels(script: &[u8]) -> Vec<u8> {
     let script = String::from_utf8_lossy(script);
     script.replace("memberlist__subcmd__agent", "memberlist__agent").into_bytes()

@@ -1,8 +1,8 @@
 //! The command line and the settings file. [`Task`] chooses the subcommand.
 //!
-//! A new flag is a field in [`args`], or in its group: [`security`], [`tls`], [`wire`] or [`serf`]. [`config_file`] accepts it in
-//! the table `agent` without further code, and [`given`] lists it for `--print-config`. [`settings`] applies it to the
-//! library's tables.
+//! A new flag is a field in [`args`], or in its group: [`security`], [`tls`], [`wire`] or [`serf`].
+//! [`config_file`] accepts it in the table `agent` without further code, and [`given`] lists it for
+//! `--print-config`. [`settings`] applies it to the library's tables.
 
 mod address;
 pub(crate) mod args;
@@ -100,7 +100,8 @@ impl Task {
     }
 }
 
-/// Converts a key in URL-safe base64 to the standard alphabet if it begins with a dash, and so looks like a flag.
+/// Converts a key in URL-safe base64 to the standard alphabet if it begins with a dash, and so
+/// looks like a flag.
 fn without_leading_dash(word: OsString) -> OsString {
     match word.to_str() {
         Some(key) if key.starts_with('-') && is_likely_key(key) => {

@@ -11,7 +11,8 @@ use serde_json::Value;
 use super::args::Args;
 use super::refusal::Refusal;
 
-/// The flags that only change the library's `Config`. `--print-config` shows them there, and not in `agent`.
+/// The flags that only change the library's `Config`. `--print-config` shows them there, and not in
+/// `agent`.
 const IN_CONFIG: [&str; 16] = [
     "accept_v0",
     "delegate_versions",
@@ -50,7 +51,8 @@ impl Args {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns the entries of the table `agent`: the flags whose effect is not in the library's `Config`.
+    /// Returns the entries of the table `agent`: the flags whose effect is not in the library's
+    /// `Config`.
     fn agent_table(&self, transport: &TransportConfig) -> toml::Table {
         let is_of_transport = |name: &str| name.starts_with("tls_") || name == "show_crashes";
         let mut table = self.given.clone();
@@ -65,7 +67,8 @@ impl Args {
     }
 }
 
-/// Returns the settings of the transport that have flags. Scripts and older agents expect them in the table `agent`.
+/// Returns the settings of the transport that have flags. Scripts and older agents expect them in
+/// the table `agent`.
 fn transport_entries(config: &TransportConfig) -> Vec<(&'static str, toml::Value)> {
     let mut entries = vec![("transport", config.kind.as_str().into())];
     entries.push(("bind", config.bind_addr.to_string().into()));
@@ -113,7 +116,8 @@ fn as_toml(
     toml::to_string(&table).map_err(|error| error.to_string())
 }
 
-/// Converts a JSON value to TOML. Returns `None` for null, which TOML does not have. Errors name the value by `path`.
+/// Converts a JSON value to TOML. Returns `None` for null, which TOML does not have. Errors name
+/// the value by `path`.
 fn toml_value(path: &str, value: Value) -> Result<Option<toml::Value>, String> {
     Ok(Some(match value {
         Value::Null => return Ok(None),

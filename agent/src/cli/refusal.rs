@@ -54,8 +54,8 @@ impl Refusal {
     }
 }
 
-/// Returns the error of `clap` as one line, without the usage. Keys are masked. A value without a flag is not
-/// repeated, because it may be a part of a key.
+/// Returns the error of `clap` as one line, without the usage. Keys are masked. A value without a
+/// flag is not repeated, because it may be a part of a key.
 fn first_paragraph(error: &clap::Error) -> String {
     let invalid = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(arg)) => arg.as_str(),

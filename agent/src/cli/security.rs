@@ -17,29 +17,30 @@ use memberlist::{Config, EncryptionTable, InboundLabel};
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Keys, labels, compression")]
 pub(crate) struct Security {
-    /// A key of the cluster, as "memberlist-agent keygen" prints it. Can be repeated: the first key encrypts, all keys
-    /// decrypt. Other users of this machine can see it in the list of processes. With an existing keyring file,
-    /// --keyring is enough
+    /// A key of the cluster, as "memberlist-agent keygen" prints it. Can be repeated: the first key
+    /// encrypts, all keys decrypt. Other users of this machine can see it in the list of processes.
+    /// With an existing keyring file, --keyring is enough
     #[arg(long = "key", value_name = "BASE64", num_args = 1..)]
     keys: Vec<KeyText>,
 
-    /// The file in which the agent stores the keys: a JSON list in base64, as Serf's. If the file is missing or
-    /// empty, the agent creates it from --key. Otherwise the keys in the file count
+    /// The file in which the agent stores the keys: a JSON list in base64, as Serf's. If the file
+    /// is missing or empty, the agent creates it from --key. Otherwise the keys in the file count
     #[arg(long, value_name = "FILE")]
     keyring: Option<PathBuf>,
 
-    /// The file with the key that admits hosts, as "memberlist-agent keygen" prints it. No rotation removes that key, and a new
-    /// member gets the current key with it. The agent follows edits of the file, and never writes it
+    /// The file with the key that admits hosts, as "memberlist-agent keygen" prints it. No rotation
+    /// removes that key, and a new member gets the current key with it. The agent follows edits of
+    /// the file, and never writes it
     #[arg(long, value_name = "FILE")]
     join_key_file: Option<PathBuf>,
 
-    /// Replace the key at this age, such as 30d (at least 10s), and before it has encrypted too many messages. Needs
-    /// --join-key-file, or a --keyring that the agent can write
+    /// Replace the key at this age, such as 30d (at least 10s), and before it has encrypted too
+    /// many messages. Needs --join-key-file, or a --keyring that the agent can write
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     rotate_every: Option<Duration>,
 
-    /// How long a scheduled rotation keeps the previous key for members that have left [default: 1d, or half of
-    /// --rotate-every if that is shorter]
+    /// How long a scheduled rotation keeps the previous key for members that have left
+    /// [default: 1d, or half of --rotate-every if that is shorter]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     grace_period: Option<Duration>,
 
@@ -51,11 +52,13 @@ pub(crate) struct Security {
     #[arg(long)]
     no_verify_incoming: bool,
 
-    /// Accept the encryption of old Go nodes (protocol version 1), which does not authenticate the version
+    /// Accept the encryption of old Go nodes (protocol version 1), which does not authenticate the
+    /// version
     #[arg(long)]
     accept_v0: bool,
 
-    /// The name of the cluster, the same on all its nodes. Nodes with different labels ignore each other
+    /// The name of the cluster, the same on all its nodes. Nodes with different labels ignore each
+    /// other
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
 
@@ -91,7 +94,8 @@ impl fmt::Debug for KeyText {
 }
 
 impl Security {
-    /// Checks that the flags fit each other. With a settings file, they may also depend on its contents. Opens no file.
+    /// Checks that the flags fit each other. With a settings file, they may also depend on its
+    /// contents. Opens no file.
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
         // The agent would create a file whose name is the secret, or print it in an error.
         if self.keyring.as_deref().is_some_and(EncryptionTable::is_pasted_key) {

@@ -1,7 +1,8 @@
 //! The settings that result from the settings file and the flags.
 //!
-//! The file gives the library's tables, and the flags change them. The agent validates the result, and only then reads keys
-//! and certificates. So a flag can replace a missing file, and invalid settings create no keyring file.
+//! The file gives the library's tables, and the flags change them. The agent validates the result,
+//! and only then reads keys and certificates. So a flag can replace a missing file, and invalid
+//! settings create no keyring file.
 
 use std::path::Path;
 
@@ -58,7 +59,8 @@ struct Tables {
 }
 
 impl Args {
-    /// Returns the settings of the node. Reads certificates and key files, and creates a missing keyring file.
+    /// Returns the settings of the node. Reads certificates and key files, and creates a missing
+    /// keyring file.
     pub(crate) fn settings(&self) -> Result<Settings, Refusal> {
         let mut tables = self.valid_tables().map_err(|error| self.refusal(error))?;
         if let Some(file) = self.file.as_ref().filter(|file| file.is_empty) {
@@ -90,12 +92,14 @@ impl Args {
         Ok(Settings { config, transport: TransportSettings { config: transport, tls } })
     }
 
-    /// Works like [`settings`](Self::settings), but reads no certificates, and does not add the seeds of `--join`.
+    /// Works like [`settings`](Self::settings), but reads no certificates, and does not add the
+    /// seeds of `--join`.
     pub(super) fn settings_to_print(&self) -> Result<(Config, TransportConfig), Refusal> {
         self.load_keys(self.valid_tables().map_err(|error| self.refusal(error))?)
     }
 
-    /// Returns the settings file's directory of certificates, if flags have replaced all its files except `ca.crl`.
+    /// Returns the settings file's directory of certificates, if flags have replaced all its files
+    /// except `ca.crl`.
     pub(super) fn dir_kept_for_crl(&self, resulting: &TlsPaths) -> Option<&Path> {
         if resulting.dir.is_some() || resulting.crl.is_some() {
             return None;
@@ -169,7 +173,8 @@ impl Args {
 
         let first_listed = config.tuning.bind_addrs.iter().flatten().next().copied();
         config.bind_addr = self.bind.or(first_listed).unwrap_or(config.bind_addr);
-        // Printed settings repeat the first address of the list as `bind`. Another address replaces the list.
+        // Printed settings repeat the first address of the list as `bind`. Another address replaces
+        // the list.
         if first_listed.is_some_and(|first| first != config.bind_addr) {
             config.tuning.bind_addrs = None;
         }

@@ -10,8 +10,8 @@ use memberlist::{TransportConfig, TransportKind};
     next_help_heading = "Certificates for QUIC and TCP; \"memberlist-agent certs\" makes such files"
 )]
 pub(crate) struct TlsFlags {
-    /// A directory with tls.crt, tls.key, ca.crt and optionally ca.crl, instead of the next three flags. The agent reads
-    /// all these files again when they change
+    /// A directory with tls.crt, tls.key, ca.crt and optionally ca.crl, instead of the next three
+    /// flags. The agent reads all these files again when they change
     #[arg(long, value_name = "DIR")]
     pub(super) tls_dir: Option<PathBuf>,
 
@@ -23,7 +23,8 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
 
-    /// The certificates of the CAs whose nodes are accepted, as PEM or DER. Several while one CA replaces another
+    /// The certificates of the CAs whose nodes are accepted, as PEM or DER. Several while one CA
+    /// replaces another
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 
@@ -31,19 +32,20 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE")]
     tls_crl: Option<PathBuf>,
 
-    /// Accept a certificate only for the node that its first DNS name states. --name must match the certificate.
-    /// Set it on every node
+    /// Accept a certificate only for the node that its first DNS name states. --name must match the
+    /// certificate. Set it on every node
     #[arg(long, alias = "bind-names")]
     bind_name: bool,
 
-    /// With QUIC, also listen on the TCP port of the same number, so that other nodes with this flag detect a crash of
-    /// this node in about a second. Firewalls must let TCP pass
+    /// With QUIC, also listen on the TCP port of the same number, so that other nodes with this
+    /// flag detect a crash of this node in about a second. Firewalls must let TCP pass
     #[arg(long, alias = "shows-crashes")]
     show_crashes: bool,
 }
 
 impl TlsFlags {
-    /// Applies the flags to the settings of the transport. A directory replaces single files, and the reverse.
+    /// Applies the flags to the settings of the transport. A directory replaces single files, and
+    /// the reverse.
     pub(super) fn apply(&self, config: &mut TransportConfig) -> Result<(), String> {
         config.shows_crashes |= self.show_crashes;
         let Some(first) = self.first_flag() else { return Ok(()) };

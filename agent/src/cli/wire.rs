@@ -13,13 +13,13 @@ use crate::serf::tags::Tag;
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Clusters with nodes of Go memberlist")]
 pub(crate) struct Wire {
-    /// The wire format: this library's own (native), HashiCorp's for a Go cluster, or both (mixed) while Go nodes
-    /// are being replaced
+    /// The wire format: this library's own (native), HashiCorp's for a Go cluster, or both (mixed)
+    /// while Go nodes are being replaced
     #[arg(long, value_enum)]
     wire: Option<Format>,
 
-    /// The protocol version to announce, as ProtocolVersion in Go. Version 1 also uses the encryption of old
-    /// nodes
+    /// The protocol version to announce, as ProtocolVersion in Go. Version 1 also uses the
+    /// encryption of old nodes
     #[arg(long, value_name = "1-5", value_parser = clap::value_parser!(u8).range(1..=5))]
     protocol_version: Option<u8>,
 

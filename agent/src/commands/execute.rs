@@ -172,7 +172,8 @@ impl Agent {
     }
 }
 
-/// Returns the protocol settings with one field changed, such as `gossip_nodes` to `5` or `probe_interval` to `2s`.
+/// Returns the protocol settings with one field changed, such as `gossip_nodes` to `5` or
+/// `probe_interval` to `2s`.
 fn changed(
     settings: &memberlist::protocol::Config,
     field: &str,

@@ -22,7 +22,8 @@ impl Agent {
     }
 }
 
-/// Error reports about the configured seeds have this as their command, also if the seeds come from the settings file.
+/// Error reports about the configured seeds have this as their command, also if the seeds come from
+/// the settings file.
 const JOIN_FLAG: &str = "--join";
 
 /// Reports the first attempt of the node to join its seeds, if it has any.

@@ -173,7 +173,8 @@ impl KeysCommand {
                 ("activate", Some(key), checked_unless(force, keys).activate(key).await?)
             }
             Self::Remove { key, force } => {
-                // The key is removed even if no member reports it: one may have received it just now.
+                // The key is removed even if no member reports it: one may have received it just
+                // now.
                 let before = keys.list().await;
                 let unknown = before.is_complete() && !before.keys().contains_key(&key);
                 note = unknown.then_some("no member had this key");

@@ -1,7 +1,8 @@
 //! The commands of a running agent. They arrive on standard input and on the control socket.
 //!
-//! A new command needs a variant of [`Command`], a row in [`HELP`], an arm in [`parse_rest`] and one in [`execute`]. Its answer
-//! is a variant of `output::report::Report`. The subcommand `memberlist-agent COMMAND` is derived from the row.
+//! A new command needs a variant of [`Command`], a row in [`HELP`], an arm in [`parse_rest`] and
+//! one in [`execute`]. Its answer is a variant of `output::report::Report`. The subcommand
+//! `memberlist-agent COMMAND` is derived from the row.
 
 mod arguments;
 mod execute;
@@ -149,7 +150,8 @@ fn parse_rest(command: &str, mut rest: Arguments<'_>) -> Result<Command, String>
             Command::Join(seeds.split_whitespace().map(str::to_owned).collect())
         }
         (STATE, _) => Command::State(StateCommand::parse(rest)?),
-        // A name or a path may contain spaces. Otherwise a script may have quoted several words together.
+        // A name or a path may contain spaces. Otherwise a script may have quoted several words
+        // together.
         ("keys", words)
             if words.first() == Some(&"give-up")
                 || words.iter().any(|word| word.starts_with("--file")) =>

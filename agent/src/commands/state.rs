@@ -96,7 +96,8 @@ impl Agent {
         }
     }
 
-    /// Reports the snapshot of a new watch, and returns the watch. Returns `None` after an error report or a shutdown.
+    /// Reports the snapshot of a new watch, and returns the watch. Returns `None` after an error
+    /// report or a shutdown.
     pub(crate) async fn start_watch(&self, prefix: String, output: &Output) -> Option<StateWatch> {
         if let Err(error) = self.check_state_support().await {
             output.send(Report::error(Some(STATE), error)).await;
@@ -112,7 +113,8 @@ impl Agent {
         Some(watch)
     }
 
-    /// Fails if the wire format has no member state. The library would report empty maps to a reader.
+    /// Fails if the wire format has no member state. The library would report empty maps to a
+    /// reader.
     async fn check_state_support(&self) -> Result<(), String> {
         if self.pool.is_some() {
             return Err("a Serf pool has no member state; use tags".to_owned());
@@ -174,7 +176,8 @@ impl Agent {
     }
 }
 
-/// Reports the changes after the snapshot until the node is shut down. While the output is full, versions are skipped.
+/// Reports the changes after the snapshot until the node is shut down. While the output is full,
+/// versions are skipped.
 pub(crate) async fn report_state_changes(mut watch: StateWatch, output: Output) {
     while let Some(changes) = watch.next().await {
         let report = move || {

@@ -42,7 +42,8 @@ impl Remote {
         let list = serde_json::to_string(&self.words).map_err(|error| error.to_string())?;
         match self.send(&path, &list, true).await? {
             Some(status) => Ok(status),
-            // An agent of an earlier release may still run after an upgrade of the program. It reads only lines.
+            // An agent of an earlier release may still run after an upgrade of the program. It
+            // reads only lines.
             None => self.send(&path, &self.as_line()?, false).await.map(Option::unwrap_or_default),
         }
     }
@@ -62,7 +63,8 @@ impl Remote {
         Ok(words.join(" "))
     }
 
-    /// Sends a line, and prints the answers. Returns `None` if the line `is_list`, and the agent reads no lists.
+    /// Sends a line, and prints the answers. Returns `None` if the line `is_list`, and the agent
+    /// reads no lists.
     async fn send(
         &self,
         path: &Path,
@@ -105,7 +107,8 @@ impl Remote {
         }
     }
 
-    /// Returns the socket of the only wanted agent. The user's own agents come before those of the system.
+    /// Returns the socket of the only wanted agent. The user's own agents come before those of the
+    /// system.
     async fn find_agent(&self) -> Result<PathBuf, String> {
         for dir in socket_dirs() {
             let mut found = agents_in(&dir, self.agent.as_deref()).await;
@@ -158,7 +161,8 @@ async fn agents_in(dir: &Path, wanted: Option<&str>) -> Vec<Found> {
     found
 }
 
-/// Asks the agent at this socket for its name. Returns `None` if the agent has exited, and removes its socket.
+/// Asks the agent at this socket for its name. Returns `None` if the agent has exited, and removes
+/// its socket.
 async fn name_at(path: &Path) -> Option<Result<String, String>> {
     let stream = match connect(path, RootTrusts::DirectoryOwner).await {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -185,9 +189,11 @@ async fn name_at(path: &Path) -> Option<Result<String, String>> {
 /// The other users to whose agent root sends a command.
 #[derive(Clone, Copy)]
 enum RootTrusts {
-    /// For a command with a key: the owner of the socket's directory, if only root can have created that directory.
+    /// For a command with a key: the owner of the socket's directory, if only root can have created
+    /// that directory.
     Service,
-    /// For a socket that the client has found by itself: the user that alone can write to the socket's directory.
+    /// For a socket that the client has found by itself: the user that alone can write to the
+    /// socket's directory.
     DirectoryOwner,
     /// For a socket that `--socket` names: any user.
     AnyUser,
@@ -226,7 +232,8 @@ async fn ask(
 ) -> Result<(), String> {
     let failed = |error: io::Error| format!("the connection to the agent failed: {error}");
     let form = if json { "json" } else { "text" };
-    // The agent closes the connection before the end of a line that is too long. Its answer says so.
+    // The agent closes the connection before the end of a line that is too long. Its answer says
+    // so.
     let mut sent = stream.write_all(format!("{form}\n{line}\n").as_bytes()).await;
     let mut lines = BufReader::new(stream).lines();
     while let Some(answer) = lines.next_line().await.map_err(failed)? {

@@ -1,7 +1,7 @@
 //! The ways in which commands reach a running agent: [`stdin`] and the control socket.
 //!
-//! [`server`] is the agent's end of the socket. [`remote`] parses a subcommand such as `memberlist-agent members`, and
-//! `client` sends it.
+//! [`server`] is the agent's end of the socket. [`remote`] parses a subcommand such as
+//! `memberlist-agent members`, and `client` sends it.
 
 #[cfg(unix)]
 mod client;
@@ -26,7 +26,8 @@ use crate::output::Output;
 use crate::output::report::Report;
 use crate::serf;
 
-/// The command that reports all events. Standard input does not have it, since standard output has the events anyway.
+/// The command that reports all events. Standard input does not have it, since standard output has
+/// the events anyway.
 const EVENTS: &str = "events";
 
 /// The reason why the agent stops.
@@ -42,7 +43,8 @@ pub(crate) enum Stop {
 /// What follows a command: the next command, or the end of the agent.
 enum Flow {
     Continue,
-    /// The next command, while a watch of this prefix runs in the background. It replaces the previous watch.
+    /// The next command, while a watch of this prefix runs in the background. It replaces the
+    /// previous watch.
     Watch(String),
     Quit,
 }
@@ -50,8 +52,8 @@ enum Flow {
 impl Agent {
     /// Executes commands until the agent has to stop. Reports the first attempt to join the seeds.
     ///
-    /// If the flag `--join` names seeds, the agent executes commands only after this report. So a script can pipe in
-    /// commands that need the other members.
+    /// If the flag `--join` names seeds, the agent executes commands only after this report. So a
+    /// script can pipe in commands that need the other members.
     pub(crate) async fn serve(
         &self,
         join: &[String],
@@ -119,7 +121,8 @@ impl Agent {
     }
 }
 
-/// Runs the future `commands`, which ends after the command `quit`. A signal or a closed output stops it earlier.
+/// Runs the future `commands`, which ends after the command `quit`. A signal or a closed output
+/// stops it earlier.
 async fn until_stopped(
     commands: impl Future<Output = ()>,
     signals: &mut Signals,

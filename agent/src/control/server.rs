@@ -54,11 +54,14 @@ mod unix {
 
     /// The maximum number of clients that wait for the answer to a command. Further ones wait.
     const MAX_CLIENTS: usize = 32;
-    /// The maximum number of clients of `events`, and that of `state watch`. Further ones get an error.
+    /// The maximum number of clients of `events`, and that of `state watch`. Further ones get an
+    /// error.
     const MAX_SUBSCRIBERS: usize = 32;
-    /// The number of reports that wait for a client of `state watch`. Each may be large, so a slow client skips versions.
+    /// The number of reports that wait for a client of `state watch`. Each may be large, so a slow
+    /// client skips versions.
     const WATCH_QUEUE: usize = 1;
-    /// The time between two checks whether a client that has shut down its sending side is still there.
+    /// The time between two checks whether a client that has shut down its sending side is still
+    /// there.
     const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
     /// The length of `text` or `json`, of the longest command, and of two line breaks.
     const MAX_REQUEST_BYTES: u64 = 4 + MAX_STATE_LINE_BYTES as u64 + 2;
@@ -95,8 +98,8 @@ mod unix {
     }
 
     impl Socket {
-        /// Opens the socket. Clients wait until [`serve`](Self::serve) is called. Without a path, a socket that cannot be
-        /// opened only causes a warning.
+        /// Opens the socket. Clients wait until [`serve`](Self::serve) is called. Without a path, a
+        /// socket that cannot be opened only causes a warning.
         ///
         /// # Errors
         /// Fails if there is a path, and the socket cannot be opened there.
@@ -284,7 +287,8 @@ mod unix {
         write.shutdown().await
     }
 
-    /// Waits until the client has closed the connection. A client such as `nc` shuts down only its sending side.
+    /// Waits until the client has closed the connection. A client such as `nc` shuts down only its
+    /// sending side.
     async fn hangup(mut read: OwnedReadHalf) -> io::Result<()> {
         tokio::io::copy(&mut read, &mut tokio::io::sink()).await?;
         while !read.ready(Interest::WRITABLE).await?.is_write_closed() {

@@ -1,7 +1,7 @@
 //! The location and the protocol of the control socket.
 //!
-//! A client sends two lines: `text` or `json`, and a command as words or as a JSON list. The agent answers with one
-//! [`Answer`] a line, and closes the connection after the last one.
+//! A client sends two lines: `text` or `json`, and a command as words or as a JSON list. The agent
+//! answers with one [`Answer`] a line, and closes the connection after the last one.
 //! The commands `events` and `state watch` are answered until the client closes the connection.
 
 use std::os::unix::net::SocketAddr;
@@ -23,7 +23,8 @@ pub(crate) struct Answer {
 /// The most bytes of an agent's name in the name of its socket.
 const MAX_STEM_BYTES: usize = 40;
 
-/// Returns the directories in which sockets of running agents may be. A new agent uses the first one.
+/// Returns the directories in which sockets of running agents may be. A new agent uses the first
+/// one.
 pub(crate) fn socket_dirs() -> Vec<PathBuf> {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty());
     let runtime = runtime.map(|dir| Path::new(&dir).join("memberlist-agent"));
@@ -34,9 +35,11 @@ pub(crate) fn socket_dirs() -> Vec<PathBuf> {
     runtime.into_iter().chain([own]).collect()
 }
 
-/// Returns the path `NAME.PID.sock` of an agent's socket. Agents of several clusters may have the same name.
+/// Returns the path `NAME.PID.sock` of an agent's socket. Agents of several clusters may have the
+/// same name.
 ///
-/// The name is shortened until the path fits: on macOS, the default directory leaves about 20 bytes for it.
+/// The name is shortened until the path fits: on macOS, the default directory leaves about 20 bytes
+/// for it.
 pub(crate) fn socket_path(dir: &Path, name: &str, pid: u32) -> PathBuf {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     let plain = name.chars().map(|c| if is_plain(c) { c } else { '_' });

@@ -1,8 +1,8 @@
 //! Standard input, as lines.
 //!
-//! A separate thread reads it, because a blocked read cannot be cancelled and must not delay the exit of the process.
-//! The thread reads the next line when the agent has taken the previous one. While the agent is in the background of a
-//! terminal, it has no input.
+//! A separate thread reads it, because a blocked read cannot be cancelled and must not delay the
+//! exit of the process. The thread reads the next line when the agent has taken the previous one.
+//! While the agent is in the background of a terminal, it has no input.
 
 use std::io::{self, BufRead, IsTerminal};
 use std::thread;
@@ -14,7 +14,8 @@ use crate::commands::state::STATE;
 
 /// The maximum length of a line in bytes, without the line break.
 const MAX_LINE_BYTES: usize = 64 * 1024;
-/// The same for a `state` command. A value may have 64 KiB and a batch 1 MiB, and JSON escapes make them longer.
+/// The same for a `state` command. A value may have 64 KiB and a batch 1 MiB, and JSON escapes make
+/// them longer.
 pub(crate) const MAX_STATE_LINE_BYTES: usize = 2 << 20;
 
 /// The interval between two attempts to read while the agent is in the background.
@@ -63,8 +64,8 @@ pub(crate) fn start() -> mpsc::Receiver<Line> {
 
 /// Blocks SIGTTIN in this thread.
 ///
-/// The system sends this signal to a background process that reads from its terminal, and it stops the process. If the
-/// reading thread blocks the signal, the read fails instead.
+/// The system sends this signal to a background process that reads from its terminal, and it stops
+/// the process. If the reading thread blocks the signal, the read fails instead.
 #[cfg(unix)]
 fn let_reads_fail_in_background() {
     use nix::sys::signal::{SigSet, Signal};

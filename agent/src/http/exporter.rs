@@ -1,8 +1,9 @@
 //! Exports the metrics of the node to Prometheus.
 //!
-//! By default, only the dots in the names become underscores. For example, the histogram `memberlist.probe.rtt` becomes
-//! `memberlist_probe_rtt_bucket`, `memberlist_probe_rtt_sum` and `memberlist_probe_rtt_count`. The dashboard and the
-//! alerts in `docs` work with these names and with the recommended ones.
+//! By default, only the dots in the names become underscores. For example, the histogram
+//! `memberlist.probe.rtt` becomes `memberlist_probe_rtt_bucket`, `memberlist_probe_rtt_sum` and
+//! `memberlist_probe_rtt_count`. The dashboard and the alerts in `docs` work with these names and
+//! with the recommended ones.
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ pub(crate) struct Exporter {
 }
 
 impl Exporter {
-    /// Creates the exporter of a node. `name` and `label` become the labels `node` and `cluster` of each metric.
+    /// Creates the exporter of a node. `name` and `label` become the labels `node` and `cluster` of
+    /// each metric.
     pub(crate) fn new(name: &str, label: &str, naming: Naming) -> Result<Self, String> {
         let mut builder = PrometheusBuilder::new()
             .with_recommended_naming(naming == Naming::Recommended)
@@ -58,8 +60,8 @@ impl Exporter {
         self.handle.render()
     }
 
-    /// Adds new measurements to their buckets. Without regular calls, they use more and more memory until the next
-    /// [`render`](Self::render).
+    /// Adds new measurements to their buckets. Without regular calls, they use more and more memory
+    /// until the next [`render`](Self::render).
     pub(crate) fn run_upkeep(&self) {
         self.handle.run_upkeep();
     }

@@ -1,13 +1,15 @@
-//! The routes of `--http`: the status page with its data ([`status`]), metrics for Prometheus ([`exporter`]), and the probes
-//! of an orchestrator ([`readiness`]).
+//! The routes of `--http`: the status page with its data ([`status`]), metrics for Prometheus
+//! ([`exporter`]), and the probes of an orchestrator ([`readiness`]).
 //!
-//! There is no authentication: everybody who can connect can read. So requests cannot change anything. Data from the
-//! network is not trusted:
+//! There is no authentication: everybody who can connect can read. So requests cannot change
+//! anything. Data from the network is not trusted:
 //!
-//! - Names and meta of members are sent as JSON or plain text. The page puts them into text nodes only. The headers
-//!   allow only the page's own script, and do not allow it to create elements from text.
-//! - If the agent listens on a loopback address, it rejects requests for any host name except `localhost`. This stops
-//!   DNS rebinding, in which a foreign site lets its own host name point to this machine.
+//! - Names and meta of members are sent as JSON or plain text. The page puts them into text nodes
+//!   only. The headers allow only the page's own script, and do not allow it to create elements
+//!   from text.
+//! - If the agent listens on a loopback address, it rejects requests for any host name except
+//!   `localhost`. This stops DNS rebinding, in which a foreign site lets its own host name point to
+//!   this machine.
 //! - The numbers of connections and viewers are limited. A slow viewer loses messages.
 
 pub(crate) mod exporter;
@@ -148,8 +150,8 @@ impl Http {
 }
 
 impl Server {
-    /// Stops the server after the unfinished answers, or after [`LAST_ANSWERS`]. The node must be shut down already,
-    /// which ends the streams of the viewers.
+    /// Stops the server after the unfinished answers, or after [`LAST_ANSWERS`]. The node must be
+    /// shut down already, which ends the streams of the viewers.
     pub(crate) async fn end(mut self) {
         drop(self.stop);
         if timeout(LAST_ANSWERS, &mut self.server).await.is_err() {
@@ -213,8 +215,8 @@ fn probe_answer(checked: Result<(), String>) -> (StatusCode, String) {
     }
 }
 
-/// Streams server-sent events: a `snapshot`, then each `change`, and `stats` every second. After lost messages, another
-/// `snapshot` follows.
+/// Streams server-sent events: a `snapshot`, then each `change`, and `stats` every second. After
+/// lost messages, another `snapshot` follows.
 async fn events(
     State(site): State<Arc<Site>>,
 ) -> Result<Sse<impl Stream<Item = Result<sse::Event, axum::Error>>>, Rejection> {
@@ -244,8 +246,9 @@ impl Viewer {
                 Err(RecvError::Closed) => return None,
             }
         }
-        // The waiting messages are older than the snapshot, so they are skipped. Changes that arrive while the snapshot
-        // is made are kept. They may be in the snapshot too, which does no harm.
+        // The waiting messages are older than the snapshot, so they are skipped. Changes that
+        // arrive while the snapshot is made are kept. They may be in the snapshot too, which does
+        // no harm.
         self.changes = self.changes.resubscribe();
         let snapshot = self.site.data.snapshot_message(self.lost.take()?).await?;
         Some((snapshot, self))
@@ -274,8 +277,8 @@ async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> R
     response
 }
 
-/// Returns whether the `Host` header has an IP address or `localhost`. A missing header is accepted: browsers always
-/// send it, but other programs may not.
+/// Returns whether the `Host` header has an IP address or `localhost`. A missing header is
+/// accepted: browsers always send it, but other programs may not.
 fn names_this_machine(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else { return true };
     let Ok(authority) = Authority::try_from(host.as_bytes()) else { return false };
@@ -283,8 +286,8 @@ fn names_this_machine(headers: &HeaderMap) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse::<std::net::IpAddr>().is_ok()
 }
 
-/// Returns the page with its style and script, and its `Content-Security-Policy`. The policy allows only this script
-/// and this style, by their hashes, and requests to this server.
+/// Returns the page with its style and script, and its `Content-Security-Policy`. The policy allows
+/// only this script and this style, by their hashes, and requests to this server.
 fn page() -> Result<(Bytes, HeaderValue), String> {
     let whole = PAGE.replace(STYLE_PLACEHOLDER, STYLE).replace(SCRIPT_PLACEHOLDER, SCRIPT);
     // The hash includes the line break after the opening tag.

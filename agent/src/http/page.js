@@ -17,7 +17,8 @@ function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
-// Shows an explanation from the library. Each line gets its own element, and some lines are indented.
+// Shows an explanation from the library. Each line gets its own element, and some lines are
+// indented.
 function setLines(node, text) {
   const lines = text.trim().split("\n");
   lines.forEach((line, at) => {
@@ -337,6 +338,7 @@ source.addEventListener("change", (message) => changed(JSON.parse(message.data))
 source.addEventListener("stats", (message) => counted(JSON.parse(message.data)));
 source.addEventListener("error", () => {
   connected(false);
-  // A browser does not retry after an error status: there are too many viewers, or the agent is stopping.
+  // A browser does not retry after an error status: there are too many viewers, or the agent is
+  // stopping.
   if (source.readyState === EventSource.CLOSED) setTimeout(() => location.reload(), 5000);
 });

@@ -14,7 +14,8 @@ use crate::node::wait_for_first_join;
 /// The longest time for the node's task to answer. After that, the client gets status 503.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that the node's task runs. The state of the network does not count, since a restart would not change it.
+/// Checks that the node's task runs. The state of the network does not count, since a restart would
+/// not change it.
 pub(crate) async fn liveness(node: &Memberlist<AnyTransport>) -> Result<Health, String> {
     match timeout(ANSWER_TIMEOUT, node.health()).await {
         Ok(health) => health.map_err(|error| error.to_string()),
@@ -37,8 +38,9 @@ impl Readiness {
         }
     }
 
-    /// A node whose seeds do not answer is ready, since it may be the first one. A node that its seeds reject is not,
-    /// even together with other rejected nodes, unless these outnumber the rejecting seeds.
+    /// A node whose seeds do not answer is ready, since it may be the first one. A node that its
+    /// seeds reject is not, even together with other rejected nodes, unless these outnumber the
+    /// rejecting seeds.
     pub(crate) async fn check(&self, node: &Memberlist<AnyTransport>) -> Result<(), String> {
         // The findings come second, so that they include those of the ended attempt.
         let seeds =
@@ -52,7 +54,8 @@ impl Readiness {
         if let Some(finding) = findings.iter().find(cannot_join) {
             return Err(finding.to_string());
         }
-        // Any peer can cause a finding about keys or certificates. So it counts only if this node has lost its members.
+        // Any peer can cause a finding about keys or certificates. So it counts only if this node
+        // has lost its members.
         let is_cut_off =
             |it: &Finding| matches!(it, Finding::Isolated { .. } | Finding::LostAllMembers { .. });
         let is_lockout =
@@ -85,7 +88,8 @@ impl Readiness {
     }
 }
 
-/// Returns whether a process at the seed's address has caused the error. This node is then not the first one.
+/// Returns whether a process at the seed's address has caused the error. This node is then not the
+/// first one.
 fn has_answered(error: &ExchangeError) -> bool {
     // In Go's format, a busy seed answers with `Refused`.
     error.is_rejection()

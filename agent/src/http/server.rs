@@ -16,7 +16,8 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-/// The backoff after an error that does not concern one connection, such as exhausted file descriptors.
+/// The backoff after an error that does not concern one connection, such as exhausted file
+/// descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 /// The number of connections that the system completes before they are accepted.
 const LISTEN_BACKLOG: i32 = 128;
@@ -24,13 +25,15 @@ const LISTEN_BACKLOG: i32 = 128;
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// The maximum number of connections at the same time. Further ones wait in the backlog of the system.
+    /// The maximum number of connections at the same time. Further ones wait in the backlog of the
+    /// system.
     pub(crate) connections: usize,
     /// The longest time to receive the head of a request. A connection serves one request.
     pub(crate) head_timeout: Duration,
 }
 
-/// Opens the port. `[::]` stands for all addresses of both IP versions, or for all of IPv4 on a system without IPv6.
+/// Opens the port. `[::]` stands for all addresses of both IP versions, or for all of IPv4 on a
+/// system without IPv6.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(listen_with(addr, |local| ip::listen_tcp(local, LISTEN_BACKLOG))?)
 }
@@ -45,7 +48,8 @@ fn listen_with<L>(addr: SocketAddr, listen: impl Fn(Local) -> io::Result<L>) -> 
     }
 }
 
-/// Serves requests until `stop` is ready. Then it accepts no more connections, and waits for the open ones.
+/// Serves requests until `stop` is ready. Then it accepts no more connections, and waits for the
+/// open ones.
 pub(crate) async fn serve(
     listener: TcpListener,
     routes: Router,

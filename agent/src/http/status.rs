@@ -1,8 +1,8 @@
 //! The data of the status page, as JSON: the present state of the node, and its changes.
 //!
-//! One task serves all viewers. It subscribes to the events once and encodes each change once. While there are viewers,
-//! it reads the counters of the node every second. A slow viewer loses messages and then receives the whole state
-//! again. It does not delay other viewers.
+//! One task serves all viewers. It subscribes to the events once and encodes each change once.
+//! While there are viewers, it reads the counters of the node every second. A slow viewer loses
+//! messages and then receives the whole state again. It does not delay other viewers.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -78,7 +78,8 @@ struct StatsView {
     drops: BTreeMap<&'static str, u64>,
     /// The sum of `drops`.
     drops_total: u64,
-    /// The last round trip to each member that has answered this node. A list of pairs, because a name can be any text.
+    /// The last round trip to each member that has answered this node. A list of pairs, because a
+    /// name can be any text.
     rtt_ms: Vec<(NodeName, f64)>,
     /// The members that are not steady. The end of that mark is no event.
     unsteady: Vec<NodeName>,
@@ -157,7 +158,8 @@ impl PageData {
         Self { node, label, started: Instant::now(), recent: Mutex::default() }
     }
 
-    /// Returns the present state of the node. `missed` is the number of messages that the viewer has lost.
+    /// Returns the present state of the node. `missed` is the number of messages that the viewer
+    /// has lost.
     pub(crate) async fn snapshot(&self, missed: u64) -> Result<Snapshot, Closed> {
         let round_trips: HashMap<NodeId, Duration> =
             self.node.round_trips().await?.into_iter().collect();
@@ -254,7 +256,8 @@ impl PageData {
         message("snapshot", &snapshot).map(|message| message.retry(RECONNECT_DELAY))
     }
 
-    /// Sends all changes to the viewers, until the node is shut down. Then the streams of the viewers end.
+    /// Sends all changes to the viewers, until the node is shut down. Then the streams of the
+    /// viewers end.
     pub(crate) async fn publish(
         &self,
         exporter: Arc<Exporter>,
@@ -300,7 +303,8 @@ impl PageData {
     }
 }
 
-/// Encodes a message for the viewers. Returns `None` if JSON cannot represent the data, which does not happen here.
+/// Encodes a message for the viewers. Returns `None` if JSON cannot represent the data, which does
+/// not happen here.
 fn message(kind: &str, data: &impl Serialize) -> Option<sse::Event> {
     sse::Event::default().event(kind).json_data(data).ok()
 }

@@ -23,8 +23,8 @@ pub(crate) async fn report_events(mut events: Subscription, own: String, output:
             continue;
         }
         if let Event::Snapshot { members, missed: 0 } = &event {
-            // A snapshot without missed events is the first event. It has the members that joined before the
-            // subscription.
+            // A snapshot without missed events is the first event. It has the members that joined
+            // before the subscription.
             has_seen_own_join |= members.iter().any(|member| member.id().as_str() == own);
             for member in members.iter().filter(|m| m.id().as_str() != own) {
                 output.send(Report::Join(member.into())).await;
@@ -37,7 +37,8 @@ pub(crate) async fn report_events(mut events: Subscription, own: String, output:
     }
 }
 
-/// Reports the primary key if it is no longer the first one. A join can change it before the agent has subscribed.
+/// Reports the primary key if it is no longer the first one. A join can change it before the agent
+/// has subscribed.
 pub(crate) async fn report_early_key(
     node: &Memberlist<AnyTransport>,
     first_key: Option<Fingerprint>,
@@ -62,7 +63,8 @@ fn is_relayed(message: &UserMessage, members: &[Member]) -> bool {
     live.any(|member| member.addr() == message.from && member.id() != origin)
 }
 
-/// Reports every message until the node is shut down. Messages of Serf's protocol only go to the log.
+/// Reports every message until the node is shut down. Messages of Serf's protocol only go to the
+/// log.
 pub(crate) async fn report_messages(
     mut messages: Messages,
     node: Memberlist<AnyTransport>,
@@ -81,9 +83,9 @@ pub(crate) async fn report_messages(
 
 /// Returns the name of the sender, if it is known.
 ///
-/// Some messages name their origin, such as broadcasts. For all others, the sender is the member at the source address
-/// of the message. A reliable message over TCP comes from a temporary port, so only the IP address is compared. If
-/// several members match, the sender is unknown.
+/// Some messages name their origin, such as broadcasts. For all others, the sender is the member at
+/// the source address of the message. A reliable message over TCP comes from a temporary port, so
+/// only the IP address is compared. If several members match, the sender is unknown.
 fn sender_of(message: &UserMessage, node: &Memberlist<AnyTransport>) -> Option<String> {
     if let Some(origin) = &message.origin {
         return Some(origin.to_string());
@@ -108,7 +110,8 @@ pub(crate) fn event_report(event: Event) -> Option<Report> {
             Report::Snapshot { missed, members: members.iter().map(MemberReport::from).collect() }
         }
         Event::Joined(member) => Report::Join((&member).into()),
-        // `Event::Left` also reports deaths. The state of the member tells which of the two applies.
+        // `Event::Left` also reports deaths. The state of the member tells which of the two
+        // applies.
         Event::Left(member) if member.state == NodeState::Left => Report::Leave((&member).into()),
         Event::Left(member) => Report::Dead((&member).into()),
         Event::Updated(member) => Report::Update((&member).into()),
@@ -139,7 +142,8 @@ pub(crate) fn event_report(event: Event) -> Option<Report> {
 pub(crate) struct State {
     pub(crate) own: Bytes,
     pub(crate) output: Output,
-    /// Whether other nodes may be Serf agents. Their state is a message of Serf's protocol, which is not printed.
+    /// Whether other nodes may be Serf agents. Their state is a message of Serf's protocol, which
+    /// is not printed.
     pub(crate) may_be_serf: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The queue between the log and standard error.
 //!
-//! A write to a full pipe blocks, and a blocked node is declared dead. So a separate thread writes. Lines that exceed the
-//! queue are dropped and counted.
+//! A write to a full pipe blocks, and a blocked node is declared dead. So a separate thread writes.
+//! Lines that exceed the queue are dropped and counted.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -78,7 +78,8 @@ impl LogQueue {
                 lock(&self.state).dropped += 1;
             }
 
-            // The notice waits for an empty queue, so that it does not add to the load of a slow reader.
+            // The notice waits for an empty queue, so that it does not add to the load of a slow
+            // reader.
             let unreported = self.dropped() - reported;
             if unreported > 0 && lock(&self.state).lines.is_empty() {
                 let notice = format!(

@@ -1,7 +1,8 @@
 //! The running node, and its ties to the process.
 //!
-//! [`Agent`] holds the node, and [`events`] reports what the node receives. The other modules have its [`transport`], its
-//! certificates ([`tls`]), the [`log`], [`signals`] and the notifications for `systemd`.
+//! [`Agent`] holds the node, and [`events`] reports what the node receives. The other modules have
+//! its [`transport`], its certificates ([`tls`]), the [`log`], [`signals`] and the notifications
+//! for `systemd`.
 
 pub(crate) mod events;
 pub(crate) mod log;
@@ -29,11 +30,12 @@ use crate::output::report::{Counts, NodeReport};
 use crate::output::sanitize::lossy;
 use crate::serf::{self, tags::TagsFile};
 
-/// The longest time to send a leave message or new meta to the cluster. A leave message takes a few gossip intervals.
-/// In the presets, an interval is at most 500 ms.
+/// The longest time to send a leave message or new meta to the cluster. A leave message takes a few
+/// gossip intervals. In the presets, an interval is at most 500 ms.
 pub(crate) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the other seeds can still reject this node after its first admission, before it is ready.
+/// How long the other seeds can still reject this node after its first admission, before it is
+/// ready.
 const OTHER_SEEDS_GRACE: Duration = Duration::from_secs(2);
 
 /// The properties of the node that come from the flags.
@@ -53,7 +55,8 @@ pub(crate) struct Agent {
     /// Reads the certificate files again. `None` if the transport uses no certificates.
     pub(crate) reloader: Option<Arc<Reloader>>,
     pub(crate) log: LogLevel,
-    /// The task that sends the leave message. It continues if a signal cancels the `leave` command that started it.
+    /// The task that sends the leave message. It continues if a signal cancels the `leave` command
+    /// that started it.
     leave_task: Mutex<Option<JoinHandle<Result<(), LeaveError>>>>,
 }
 
@@ -127,7 +130,8 @@ impl Agent {
     }
 }
 
-/// Waits until the first attempt to join the seeds has ended. A node that has members does not wait for silent seeds.
+/// Waits until the first attempt to join the seeds has ended. A node that has members does not wait
+/// for silent seeds.
 pub(crate) async fn wait_for_first_join(node: Memberlist<AnyTransport>) -> Result<(), Closed> {
     let admitted = async {
         node.wait_for_members(2, Duration::MAX).await.map_err(|_| Closed)?;

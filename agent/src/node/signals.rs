@@ -43,14 +43,15 @@ impl Signals {
         }
     }
 
-    /// Waits for a further signal that asks for the end at once. SIGHUP does not: a terminal that closes can send it
-    /// several times.
+    /// Waits for a further signal that asks for the end at once. SIGHUP does not: a terminal that
+    /// closes can send it several times.
     pub(crate) async fn again(&mut self) {
         while self.next().await == "SIGHUP" {}
     }
 }
 
-/// Returns whether the process was started with SIGHUP ignored. The system call for this question needs `unsafe` code.
+/// Returns whether the process was started with SIGHUP ignored. The system call for this question
+/// needs `unsafe` code.
 #[cfg(unix)]
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -62,7 +63,8 @@ fn ignores_hangup() -> bool {
     }
 }
 
-/// Lets a shell send SIGHUP to itself. A child process inherits the ignored signals, so this works without `/proc`.
+/// Lets a shell send SIGHUP to itself. A child process inherits the ignored signals, so this works
+/// without `/proc`.
 #[cfg(unix)]
 fn child_survives_hangup() -> bool {
     let shell = std::process::Command::new("/bin/sh").args(["-c", "kill -s HUP $$"]).output();
@@ -79,7 +81,8 @@ pub(crate) struct Signals {
 
 #[cfg(windows)]
 impl Signals {
-    /// Handles the console events from now on. After a close or a shutdown, Windows still ends the process within seconds.
+    /// Handles the console events from now on. After a close or a shutdown, Windows still ends the
+    /// process within seconds.
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self {
             ctrl_c: windows::ctrl_c()?,
@@ -99,7 +102,8 @@ impl Signals {
         }
     }
 
-    /// Waits for a further key that asks for the end at once. A close or a shutdown lets the leave continue.
+    /// Waits for a further key that asks for the end at once. A close or a shutdown lets the leave
+    /// continue.
     pub(crate) async fn again(&mut self) {
         tokio::select! {
             _ = self.ctrl_c.recv() => {}

@@ -11,8 +11,8 @@ use tracing::warn;
 
 /// Reports that the agent is ready when it has members, or its first attempt to join has ended.
 ///
-/// So services that need the cluster start when this node lists the other members. The agent is also ready if no seed
-/// answered, since it may be the first node.
+/// So services that need the cluster start when this node lists the other members. The agent is
+/// also ready if no seed answered, since it may be the first node.
 pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
     tokio::spawn(async move {
         if super::wait_for_first_join(node.clone()).await.is_ok() {

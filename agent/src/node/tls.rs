@@ -1,4 +1,5 @@
-//! The certificate files of an agent over QUIC or TCP. The transport reads them again when they change.
+//! The certificate files of an agent over QUIC or TCP. The transport reads them again when they
+//! change.
 
 use std::fs;
 
@@ -46,7 +47,8 @@ impl TlsFiles {
         }
     }
 
-    /// Finds a file that is empty or encoded in UTF-16. The errors about certificates do not name these causes.
+    /// Finds a file that is empty or encoded in UTF-16. The errors about certificates do not name
+    /// these causes.
     fn text_error(&self) -> Option<String> {
         self.files.paths().iter().find_map(|path| {
             let bytes = fs::read(path).ok()?;
@@ -81,12 +83,14 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
-    /// Reads the files and uses them for new connections. If they are invalid, the previous certificates stay in use.
+    /// Reads the files and uses them for new connections. If they are invalid, the previous
+    /// certificates stay in use.
     pub(crate) async fn reload(&self) -> Report {
         self.files.report(self.transport.reload_files(&self.files.files).await)
     }
 
-    /// Reloads the files each time they have changed, and reports the result. A blocked output delays no reload.
+    /// Reloads the files each time they have changed, and reports the result. A blocked output
+    /// delays no reload.
     pub(crate) fn watch(&self, output: Output) {
         let files = self.files.clone();
         self.transport

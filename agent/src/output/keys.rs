@@ -26,7 +26,8 @@ pub(crate) struct KeysReport {
     pub(super) failures: BTreeMap<String, String>,
     /// The members that have failed or left. They receive no request.
     pub(super) absent: Vec<String>,
-    /// The members that an exclusion has not reached. The command must be repeated after their return.
+    /// The members that an exclusion has not reached. The command must be repeated after their
+    /// return.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) missed_exclusion: Vec<String>,
     /// The failed members that keep old keys from being removed.

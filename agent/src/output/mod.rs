@@ -1,10 +1,11 @@
 //! Everything that the agent prints, and the queue to standard output.
 //!
-//! [`report`] has a variant for each event and answer, which is also its JSON form. [`text`] has the form for terminals.
+//! [`report`] has a variant for each event and answer, which is also its JSON form. [`text`] has
+//! the form for terminals.
 //!
-//! A separate thread writes, because a write to a full pipe blocks. Reports wait while the queue is full. Meanwhile,
-//! events collect in the library, which replaces them by a snapshot if there are too many, and senders of messages
-//! wait.
+//! A separate thread writes, because a write to a full pipe blocks. Reports wait while the queue is
+//! full. Meanwhile, events collect in the library, which replaces them by a snapshot if there are
+//! too many, and senders of messages wait.
 //!
 //! | a write fails | effect |
 //! |---|---|
@@ -35,7 +36,8 @@ const WRITE_BACKOFF: Duration = Duration::from_millis(10);
 
 /// An entry of the queue.
 pub(crate) enum Entry {
-    /// The text of a report, whether it is an error, and whether it is the result of a step that failed.
+    /// The text of a report, whether it is an error, and whether it is the result of a step that
+    /// failed.
     Report { text: String, is_error: bool, is_incomplete: bool },
     /// The writer ends here, even if clones of the [`Output`] still exist.
     End,
@@ -71,7 +73,8 @@ impl Output {
         Ok((Self { queue, json }, Writer(finished)))
     }
 
-    /// Creates an output for one client, which reads the entries itself. Up to `capacity` reports wait for it.
+    /// Creates an output for one client, which reads the entries itself. Up to `capacity` reports
+    /// wait for it.
     pub(crate) fn to_client(json: bool, capacity: usize) -> (Self, mpsc::Receiver<Entry>) {
         let (queue, receiver) = mpsc::channel(capacity);
         (Self { queue, json }, receiver)
@@ -92,7 +95,8 @@ impl Output {
         let _ = self.queue.send(self.entry(&report)).await;
     }
 
-    /// Queues a report that may have many MiB. Another thread builds and formats it, so that it delays no probe.
+    /// Queues a report that may have many MiB. Another thread builds and formats it, so that it
+    /// delays no probe.
     pub(crate) async fn send_large(&self, build: impl FnOnce() -> Report + Send + 'static) {
         let output = self.clone();
         // A panic is already in the log.

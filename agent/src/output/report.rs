@@ -88,9 +88,10 @@ pub(crate) enum Report {
     },
     /// A message from another node.
     ///
-    /// - A broadcast has `reliable: false`, the address of the last hop, and the name of its origin.
-    /// - Any other message has the name of the member at the source address, if it is known. This name is not
-    ///   authenticated.
+    /// - A broadcast has `reliable: false`, the address of the last hop, and the name of its
+    ///   origin.
+    /// - Any other message has the name of the member at the source address, if it is known. This
+    ///   name is not authenticated.
     Message {
         #[serde(skip_serializing_if = "Option::is_none")]
         name: Option<String>,
@@ -103,7 +104,8 @@ pub(crate) enum Report {
         text: String,
     },
 
-    /// The application state of another node, from an exchange of states. `join` marks the exchange of a join.
+    /// The application state of another node, from an exchange of states. `join` marks the exchange
+    /// of a join.
     State {
         join: bool,
         bytes: usize,
@@ -117,7 +119,8 @@ pub(crate) enum Report {
         bytes: usize,
         text: String,
     },
-    /// An application has sent a query to the Serf pool. Old versions of Serf do not name the asking member.
+    /// An application has sent a query to the Serf pool. Old versions of Serf do not name the
+    /// asking member.
     Query {
         name: String,
         by: String,
@@ -190,8 +193,8 @@ pub(crate) enum Report {
         value: String,
     },
     Keys(KeysReport),
-    /// The certificate files were read again, after a command or a change. If `reloaded` is true, new connections use
-    /// them. Otherwise the previous certificates stay in use.
+    /// The certificate files were read again, after a command or a change. If `reloaded` is true,
+    /// new connections use them. Otherwise the previous certificates stay in use.
     Tls {
         reloaded: bool,
         cert: String,
@@ -212,8 +215,8 @@ pub(crate) enum Report {
         answers: usize,
         members: usize,
     },
-    /// The number of members that a message reaches, the live members that it does not reach, and nodes that have
-    /// answered without being live members.
+    /// The number of members that a message reaches, the live members that it does not reach, and
+    /// nodes that have answered without being live members.
     Reachability {
         reached: usize,
         missing: Vec<String>,
@@ -251,8 +254,8 @@ fn as_sorted_map<S: Serializer>(rows: &[(&str, &str)], serializer: S) -> Result<
     rows.iter().copied().collect::<BTreeMap<_, _>>().serialize(serializer)
 }
 
-/// This node. It is bound to `addr`, and other members reach it at `advertise`. `key` is the fingerprint of the primary
-/// key.
+/// This node. It is bound to `addr`, and other members reach it at `advertise`. `key` is the
+/// fingerprint of the primary key.
 #[derive(Serialize)]
 pub(crate) struct NodeReport {
     pub(crate) name: String,
@@ -322,7 +325,8 @@ pub(crate) struct Counts {
     /// The number of members that are alive or suspect, including this node.
     pub(crate) members: usize,
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// Everything that was dropped, refused or failed: by reason for the protocol, by counter for the transport.
+    /// Everything that was dropped, refused or failed: by reason for the protocol, by counter for
+    /// the transport.
     pub(crate) drops: BTreeMap<&'static str, u64>,
 }
 
@@ -346,7 +350,8 @@ impl From<&Member> for MemberReport {
 }
 
 impl MemberReport {
-    /// Describes a member of a Serf pool that the member list has reaped. Its incarnation is reported as 0.
+    /// Describes a member of a Serf pool that the member list has reaped. Its incarnation is
+    /// reported as 0.
     pub(crate) fn reaped(member: memberlist_serf::Member, state: NodeState) -> Self {
         Self {
             name: member.name,
@@ -500,9 +505,11 @@ impl Report {
         )
     }
 
-    /// Returns the report without a final line break. Text may have several lines, JSON always has one.
+    /// Returns the report without a final line break. Text may have several lines, JSON always has
+    /// one.
     ///
-    /// An event gets the current time. In text, the time ends the first line, so that the other columns stay in place.
+    /// An event gets the current time. In text, the time ends the first line, so that the other
+    /// columns stay in place.
     pub(crate) fn render(&self, json: bool) -> String {
         let now = || humantime::format_rfc3339_millis(SystemTime::now()).to_string();
         let at = self.is_event().then(now);

@@ -1,4 +1,5 @@
-//! Makes strings safe to print: those from peers may control the terminal, and those from users may contain a key.
+//! Makes strings safe to print: those from peers may control the terminal, and those from users may
+//! contain a key.
 
 use memberlist::security::SecretKey;
 
@@ -13,13 +14,14 @@ pub(crate) fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Returns whether a character can change what a terminal shows: a control character, or one that changes the
-/// direction of the text.
+/// Returns whether a character can change what a terminal shows: a control character, or one that
+/// changes the direction of the text.
 pub(super) fn controls_terminal(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes characters that control a terminal. In JSON they occur only inside strings, so the result is valid JSON.
+/// Escapes characters that control a terminal. In JSON they occur only inside strings, so the
+/// result is valid JSON.
 pub(super) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
@@ -41,11 +43,11 @@ pub(crate) fn clean(text: &str) -> String {
     clean
 }
 
-/// Returns the text with all keys masked. A user may have put a key in the wrong place of the command line, the
-/// settings file or a command.
+/// Returns the text with all keys masked. A user may have put a key in the wrong place of the
+/// command line, the settings file or a command.
 pub(crate) fn without_keys(text: &str) -> String {
-    // The base64 lengths of keys of 16 and 32 bytes. These end in `=`, so they are found even without a space before
-    // them.
+    // The base64 lengths of keys of 16 and 32 bytes. These end in `=`, so they are found even
+    // without a space before them.
     const PADDED_LENGTHS: [usize; 2] = [24, 44];
     let mut masked = text.to_owned();
     for alphabet in ["+/=", "-_="] {

@@ -1,7 +1,7 @@
 //! Combines events that follow each other closely, as a Serf agent does.
 //!
-//! Changes of members and user events each have a window. It closes after [`QUIET`] without an event, and at the latest
-//! after [`LONGEST`].
+//! Changes of members and user events each have a window. It closes after [`QUIET`] without an
+//! event, and at the latest after [`LONGEST`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use super::call::Call;
 const QUIET: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(3);
 
-/// Passes the calls for all events to `queue`, until the member stops. Open windows are then closed at once.
+/// Passes the calls for all events to `queue`, until the member stops. Open windows are then closed
+/// at once.
 pub(super) async fn run(mut events: Subscription, queue: impl Fn(Call)) {
     let mut waiting = Waiting::default();
     loop {

@@ -91,7 +91,8 @@ impl Handler {
     }
 }
 
-/// Runs the handlers for all events, one after the other as Serf does. Ends after the last event of the member.
+/// Runs the handlers for all events, one after the other as Serf does. Ends after the last event of
+/// the member.
 pub(super) async fn run(serf: Serf<AnyTransport>, events: Subscription, handlers: Vec<Handler>) {
     let (serf, handlers) = (&serf, &handlers);
     let is_wanted = |call: &Call| handlers.iter().any(|handler| handler.is_for(call));
@@ -170,8 +171,8 @@ fn shell(script: &str) -> Command {
     use std::os::windows::process::CommandExt;
 
     let mut command = Command::new("cmd");
-    // `arg` would escape the script's quotes with backslashes, which cmd takes literally. cmd removes the outer quotes,
-    // unless they enclose only the path of a program.
+    // `arg` would escape the script's quotes with backslashes, which cmd takes literally. cmd
+    // removes the outer quotes, unless they enclose only the path of a program.
     command.arg("/C").raw_arg(format!("\"{script}\""));
     command
 }

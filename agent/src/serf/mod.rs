@@ -1,7 +1,8 @@
-//! Serf pools: the agent as a member, and the detection of Serf's messages by an agent that is none.
+//! Serf pools: the agent as a member, and the detection of Serf's messages by an agent that is
+//! none.
 //!
-//! [`pool`] starts the member, and [`handlers`] runs its scripts. The flags are in `cli::serf`, the commands in
-//! `commands::serf`.
+//! [`pool`] starts the member, and [`handlers`] runs its scripts. The flags are in `cli::serf`, the
+//! commands in `commands::serf`.
 //!
 //! A message is a byte for its kind, then a MessagePack map (Serf `encodeMessage`).
 
@@ -33,8 +34,8 @@ const MESSAGES: [&str; 10] = [
 /// The start of the names of Serf's internal queries, such as `_serf_install-key`.
 const INTERNAL_QUERY: &[u8] = b"_serf_";
 
-/// Logs a message of Serf's protocol. Returns whether the bytes are such a message. The log does not repeat the
-/// content, because it can be a key.
+/// Logs a message of Serf's protocol. Returns whether the bytes are such a message. The log does
+/// not repeat the content, because it can be a key.
 pub(crate) fn log_message(message: &[u8], sender: Option<&str>) -> bool {
     let Some(kind) = message_kind(message) else { return false };
     let query = internal_query(message);
@@ -42,8 +43,8 @@ pub(crate) fn log_message(message: &[u8], sender: Option<&str>) -> bool {
     true
 }
 
-/// Returns the kind of a message of Serf's protocol. A string is never mistaken for such a message, because the first two
-/// bytes of the message are not valid UTF-8.
+/// Returns the kind of a message of Serf's protocol. A string is never mistaken for such a message,
+/// because the first two bytes of the message are not valid UTF-8.
 fn message_kind(message: &[u8]) -> Option<&'static str> {
     let [kind, FIX_MAP..0x90 | MAP_16, ..] = message else { return None };
     MESSAGES.get(usize::from(*kind)).copied()

@@ -11,7 +11,8 @@ use crate::output::Output;
 use crate::output::report::{MemberReport, Report};
 use crate::output::sanitize::lossy;
 
-/// Starts a member. Returns it with the task that reports its events, and the task that runs its handlers.
+/// Starts a member. Returns it with the task that reports its events, and the task that runs its
+/// handlers.
 pub(crate) async fn start(
     transport: AnyTransport,
     config: Config,
@@ -23,7 +24,8 @@ pub(crate) async fn start(
     Ok((serf, [tokio::spawn(report(reported, output)), handlers]))
 }
 
-/// Reports the events and queries of applications until the member stops. The member list reports the others.
+/// Reports the events and queries of applications until the member stops. The member list reports
+/// the others.
 pub(crate) async fn report(mut events: Subscription, output: Output) {
     while let Some(event) = events.next().await {
         let report = match event {
@@ -48,8 +50,8 @@ pub(crate) async fn report(mut events: Subscription, output: Output) {
 
 /// Returns the members that have failed or left.
 ///
-/// The pool lists them for a day, and knows which ones an operator has removed. The member list has more details, until it
-/// reaps them.
+/// The pool lists them for a day, and knows which ones an operator has removed. The member list has
+/// more details, until it reaps them.
 pub(crate) fn gone(serf: &Serf<AnyTransport>, known: &[Member]) -> Vec<MemberReport> {
     let known: HashMap<_, _> = known.iter().map(|member| (member.id().as_str(), member)).collect();
     let report = |member: memberlist_serf::Member| {

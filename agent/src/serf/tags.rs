@@ -1,4 +1,5 @@
-//! The tags of a member, and the file that keeps them over a restart: a JSON object of strings, as in Serf.
+//! The tags of a member, and the file that keeps them over a restart: a JSON object of strings, as
+//! in Serf.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -65,8 +65,8 @@ pub(crate) fn packets(criterion: &mut Criterion) {
             .map(|first| updates(dialect, first..first + 20, 1))
             .collect();
         group.bench_function(BenchmarkId::new("50 packets of 20 new members", what), |bencher| {
-            // The members are new only once, so each iteration has its own state machine. Tables grow in steps, so the
-            // packets bring many members.
+            // The members are new only once, so each iteration has its own state machine. Tables
+            // grow in steps, so the packets bring many members.
             bencher.iter_batched(
                 || crate::support::machine(format, MEMBERS, now),
                 |mut machine| {

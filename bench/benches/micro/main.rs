@@ -1,4 +1,5 @@
-//! Measures the parts of a node separately: codec, layers, state machine, member table, queue, published view, driver.
+//! Measures the parts of a node separately: codec, layers, state machine, member table, queue,
+//! published view, driver.
 //!
 //! Name a group to run only that:
 //! `cargo bench -p memberlist-bench --features micro --bench micro -- table`.

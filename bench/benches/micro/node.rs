@@ -36,7 +36,8 @@ pub(crate) fn published_view(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A ping from the application: command, packet, task of the other node, packet, answer. It uses no socket.
+/// A ping from the application: command, packet, task of the other node, packet, answer. It uses no
+/// socket.
 pub(crate) fn round_trip(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");

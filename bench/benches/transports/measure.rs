@@ -36,7 +36,8 @@ impl Times {
     }
 }
 
-/// Sends pings one after the other. With `bulk`, that many bytes are sent to the same node meanwhile.
+/// Sends pings one after the other. With `bulk`, that many bytes are sent to the same node
+/// meanwhile.
 pub(crate) async fn ping(column: Column, bulk: Option<usize>) -> Times {
     let [a, b] = pair(column).await;
     for _ in 0..100 {
@@ -196,8 +197,8 @@ pub(crate) async fn idle(column: Column) -> f64 {
     spent.as_secs_f64() * 1e3 / WATCHED.as_secs_f64() / CLUSTER as f64
 }
 
-/// Returns the memory of each end of a connection, in bytes. It compares the same transports before and after they open
-/// connections between all pairs.
+/// Returns the memory of each end of a connection, in bytes. It compares the same transports before
+/// and after they open connections between all pairs.
 pub(crate) async fn memory_per_connection(column: Column) -> f64 {
     const TRANSPORTS: usize = 40;
     let transports: Vec<_> = (0..TRANSPORTS).map(|_| column.bind()).collect();

@@ -35,7 +35,8 @@ pub(crate) async fn start(column: Column, config: Config) -> (Node, Messages) {
     (builder.start(column.bind()).await.expect("the settings"), messages)
 }
 
-/// Starts two nodes that know each other, without periodic tasks. The second one receives all messages.
+/// Starts two nodes that know each other, without periodic tasks. The second one receives all
+/// messages.
 pub(crate) async fn pair(column: Column) -> [Node; 2] {
     let (a, _) = start(column, quiet("a")).await;
     let (b, mut messages) = start(column, quiet("b")).await;

@@ -1,11 +1,12 @@
-//! Runs many nodes of one membership library in one process, for the benchmark that compares libraries.
+//! Runs many nodes of one membership library in one process, for the benchmark that compares
+//! libraries.
 //!
-//! Each library has a program that implements the [`protocol`]. It reads one [`Command`] a line, executes it on its
-//! nodes, and writes one [`Answer`] a line. The program measures only times. The benchmark reads the CPU time,
-//! memory and traffic of the process from the system.
+//! Each library has a program that implements the [`protocol`]. It reads one [`Command`] a line,
+//! executes it on its nodes, and writes one [`Answer`] a line. The program measures only times. The
+//! benchmark reads the CPU time, memory and traffic of the process from the system.
 //!
-//! For a library in Rust, implement [`Implementation`] and [`Node`], and call [`serve`]. `tests/go-peer/fleet.go` is
-//! the same in Go.
+//! For a library in Rust, implement [`Implementation`] and [`Node`], and call [`serve`].
+//! `tests/go-peer/fleet.go` is the same in Go.
 
 mod nodes;
 mod observations;
@@ -23,7 +24,8 @@ pub use self::nodes::Fleet;
 pub use self::observations::Observations;
 use self::protocol::{Answer, CallKind, Command, Hello};
 
-/// The key of encrypted clusters. Libraries with AES-128 use the first 16 bytes, others all of them.
+/// The key of encrypted clusters. Libraries with AES-128 use the first 16 bytes, others all of
+/// them.
 pub const KEY: [u8; 32] = *b"a key that everybody may know, 1";
 
 /// A membership library.
@@ -71,7 +73,8 @@ pub trait Node: Send + Sync + 'static {
     /// Sends a leave message.
     fn leave(&self) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Stops the node without a leave message, as close to a crash as the library allows. After that, the port is free.
+    /// Stops the node without a leave message, as close to a crash as the library allows. After
+    /// that, the port is free.
     fn stop(&self) -> impl Future<Output = ()> + Send;
 }
 
@@ -135,8 +138,8 @@ pub fn serve<I: Implementation>(implementation: I) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns the lines of standard input. The process exits at the end of the input, even during a command, because the
-/// benchmark has ended.
+/// Returns the lines of standard input. The process exits at the end of the input, even during a
+/// command, because the benchmark has ended.
 fn commands() -> std::sync::mpsc::Receiver<String> {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

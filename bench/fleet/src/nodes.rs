@@ -148,7 +148,8 @@ impl<I: Implementation> Fleet<I> {
             joined
         };
         let joining = at_once(self.running(&numbers), in_flight.max(1), each);
-        // Joins that are cancelled at the limit do not count as failed. `missing` shows their effect.
+        // Joins that are cancelled at the limit do not count as failed. `missing` shows their
+        // effect.
         let failed = tokio::time::timeout_at(deadline, joining).await.unwrap_or_default();
         let missing = self.await_views(deadline).await;
         Ok(Answer { took_ms: took(began, missing), failed, missing, ..Answer::default() })
@@ -156,8 +157,8 @@ impl<I: Implementation> Fleet<I> {
 
     /// Waits until every node lists all running nodes. Returns the number of nodes that do not.
     ///
-    /// To save time, each check starts at the first view that was not complete. At the end, all views are checked
-    /// again.
+    /// To save time, each check starts at the first view that was not complete. At the end, all
+    /// views are checked again.
     async fn await_views(&self, deadline: tokio::time::Instant) -> usize {
         let nodes: Vec<_> = self.slots.iter().filter_map(|slot| slot.node.as_deref()).collect();
         let wanted = self.total.unwrap_or(nodes.len());
@@ -315,7 +316,8 @@ impl<I: Implementation> Fleet<I> {
     }
 }
 
-/// Bytes that cannot be compressed, different for each broadcast: Knuth's generator of MMIX, its top byte.
+/// Bytes that cannot be compressed, different for each broadcast: Knuth's generator of MMIX, its
+/// top byte.
 fn payload(bytes: usize, mut state: u64) -> Vec<u8> {
     let next = |_| {
         state =
@@ -344,8 +346,8 @@ async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
     }
 }
 
-/// Calls a function with each node, with at most `in_flight` calls at the same time. Returns the number of failed
-/// calls, and writes the first error to standard error.
+/// Calls a function with each node, with at most `in_flight` calls at the same time. Returns the
+/// number of failed calls, and writes the first error to standard error.
 async fn at_once<N, F>(nodes: Vec<Arc<N>>, in_flight: usize, each: impl Fn(Arc<N>) -> F) -> usize
 where
     N: Node,
@@ -372,7 +374,8 @@ where
 /// Writes the number of errors and the first one to standard error.
 fn print_first(errors: &[String]) {
     if let Some(error) = errors.first() {
-        // Standard output is for answers. If standard error is closed, the error cannot be reported.
+        // Standard output is for answers. If standard error is closed, the error cannot be
+        // reported.
         let _ = std::io::Write::write_fmt(
             &mut std::io::stderr(),
             format_args!("{} failed: {error}\n", errors.len()),

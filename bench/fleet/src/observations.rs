@@ -12,7 +12,8 @@ pub struct Observations(Mutex<State>);
 struct State {
     /// The nodes that were stopped on purpose and have not been restarted.
     gone: HashSet<String>,
-    /// For each of these nodes, the times at which other nodes first declared it dead, by their numbers.
+    /// For each of these nodes, the times at which other nodes first declared it dead, by their
+    /// numbers.
     deaths: HashMap<String, HashMap<usize, Instant>>,
     false_deaths: usize,
     /// The names of the nodes on the first side of a partition. They have the lowest numbers.
@@ -95,7 +96,8 @@ impl Observations {
         (state.receipts.len(), state.receipts.values().max().copied())
     }
 
-    /// Returns how many nodes have declared this one dead, and the times of the first and the last one.
+    /// Returns how many nodes have declared this one dead, and the times of the first and the last
+    /// one.
     pub(crate) fn deaths(&self, name: &str) -> (usize, Option<[Instant; 2]>) {
         let state = self.state();
         let Some(times) = state.deaths.get(name) else { return (0, None) };

@@ -14,7 +14,8 @@ const BATCH: u32 = 50;
 /// The times of a library for one packet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PacketTimes {
-    /// The alive messages in the packet. Each has a name of eleven bytes, an IPv4 address and nine bytes of meta.
+    /// The alive messages in the packet. Each has a name of eleven bytes, an IPv4 address and nine
+    /// bytes of meta.
     pub messages: usize,
     /// The length of the encrypted packet.
     pub bytes: usize,
@@ -25,7 +26,8 @@ pub struct PacketTimes {
 }
 
 impl PacketTimes {
-    /// Measures both directions. `seal` returns the length of the packet, and `open` the number of messages in it.
+    /// Measures both directions. `seal` returns the length of the packet, and `open` the number of
+    /// messages in it.
     pub fn measure(mut seal: impl FnMut() -> usize, mut open: impl FnMut() -> usize) -> Self {
         let (bytes, messages) = (seal(), open());
         let (seal_ns, open_ns) = (median_ns(seal), median_ns(open));

@@ -1,7 +1,8 @@
 //! The protocol between the benchmark and the program of a library: one JSON object a line.
 //!
-//! The program first sends a [`Hello`]. Then it reads each [`Command`] and answers it, until the end of its standard
-//! input. Nodes are numbered from 0 and named `node-0`, `node-1`, …; node 0 is the seed.
+//! The program first sends a [`Hello`]. Then it reads each [`Command`] and answers it, until the
+//! end of its standard input. Nodes are numbered from 0 and named `node-0`, `node-1`, …; node 0 is
+//! the seed.
 
 use std::net::SocketAddr;
 
@@ -59,10 +60,11 @@ pub enum Command {
         /// The limit.
         limit_ms: u64,
     },
-    /// One node makes direct calls, all at the same time. Complete when each call has returned. If the library has no
-    /// receipts, a call is complete when its payload arrives.
+    /// One node makes direct calls, all at the same time. Complete when each call has returned. If
+    /// the library has no receipts, a call is complete when its payload arrives.
     Call(Calls),
-    /// End nodes without a leave message. Complete when every other node has declared each of them dead.
+    /// End nodes without a leave message. Complete when every other node has declared each of them
+    /// dead.
     Kill {
         /// The numbers of the nodes.
         nodes: Vec<usize>,
@@ -76,8 +78,8 @@ pub enum Command {
         /// The limit.
         limit_ms: u64,
     },
-    /// All nodes that are gone start again with their names and addresses, and join the seed. Complete when every node
-    /// lists all nodes.
+    /// All nodes that are gone start again with their names and addresses, and join the seed.
+    /// Complete when every node lists all nodes.
     Restart {
         /// The simultaneous joins.
         in_flight: usize,
@@ -89,7 +91,8 @@ pub enum Command {
         /// The number of the first node on the second side.
         boundary: usize,
     },
-    /// The partition has ended. Complete when every node lists all nodes, and no further node dies for `quiet_ms`.
+    /// The partition has ended. Complete when every node lists all nodes, and no further node dies
+    /// for `quiet_ms`.
     Heal {
         /// The time without deaths. It does not count towards the result.
         quiet_ms: u64,
@@ -155,9 +158,11 @@ pub struct Answer {
     pub failed: usize,
     /// The nodes, or pairs of nodes, whose view or data was incomplete at the end.
     pub missing: usize,
-    /// For each killed node: the time until the first other node declared it dead. `None` if no node did.
+    /// For each killed node: the time until the first other node declared it dead. `None` if no
+    /// node did.
     pub first_ms: Vec<Option<f64>>,
-    /// For each killed node: the time until the last other node declared it dead. `None` if one did not.
+    /// For each killed node: the time until the last other node declared it dead. `None` if one did
+    /// not.
     pub last_ms: Vec<Option<f64>>,
     /// The time of each direct call, in any order. `None` if the call failed or reached the limit.
     pub calls_ms: Vec<Option<f64>>,
@@ -165,7 +170,8 @@ pub struct Answer {
     pub false_deaths: usize,
     /// The ports of all nodes, before a partition.
     pub ports: Vec<u16>,
-    /// The number of nodes that a node of their own side has declared dead since the partition began.
+    /// The number of nodes that a node of their own side has declared dead since the partition
+    /// began.
     pub victims: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Packet loss and partitions on the loopback device, in a network namespace that belongs to one program and ends with it.
+//! Packet loss and partitions on the loopback device, in a network namespace that belongs to one
+//! program and ends with it.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -31,7 +32,8 @@ pub fn lose_packets(process: u32, percent: u8) -> Result<(), String> {
 
 /// Drops the datagrams between two groups of ports in the network of a process, for this time.
 ///
-/// The source port of a TCP connection does not show its node. So no new connection succeeds, within a side either.
+/// The source port of a TCP connection does not show its node. So no new connection succeeds,
+/// within a side either.
 ///
 /// # Errors
 /// Fails like [`lose_packets`].
@@ -49,7 +51,8 @@ pub fn partition(process: u32, sides: [&[u16]; 2], length: Duration) -> Result<(
     load_rules(process, "delete table inet partition\n")
 }
 
-/// Returns the argument of `nsenter` for the network of a process. Fails for the network of the benchmark itself.
+/// Returns the argument of `nsenter` for the network of a process. Fails for the network of the
+/// benchmark itself.
 pub(super) fn network_of(process: u32) -> Result<String, String> {
     let network = format!("/proc/{process}/ns/net");
     let id = |path: &str| std::fs::read_link(path).map_err(|error| format!("{path}: {error}"));

@@ -43,12 +43,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Runs the comparison, and returns the results. Libraries that cannot be built are reported and skipped.
+    /// Runs the comparison, and returns the results. Libraries that cannot be built are reported
+    /// and skipped.
     ///
     /// The libraries alternate, run by run, so that changes on the machine affect all of them.
     ///
-    /// After each size, `keep` receives the results so far. If it fails, the error is printed, and the comparison
-    /// continues.
+    /// After each size, `keep` receives the results so far. If it fails, the error is printed, and
+    /// the comparison continues.
     ///
     /// # Errors
     /// Fails if the machine's limits are too low, or no library can be measured.
@@ -66,7 +67,8 @@ impl Plan {
         if programs.is_empty() {
             return Err(format!("no library is left to measure\n{}", missing.join("\n")));
         }
-        // Missing libraries are reported before hours of work. If standard error is closed, they cannot be.
+        // Missing libraries are reported before hours of work. If standard error is closed, they
+        // cannot be.
         for line in missing.iter() {
             drop(writeln!(std::io::stderr(), "{line}"));
         }

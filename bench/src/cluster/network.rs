@@ -1,4 +1,5 @@
-//! Networks in which each node has a host of its own. They exist only in the network namespace of one program.
+//! Networks in which each node has a host of its own. They exist only in the network namespace of
+//! one program.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -33,8 +34,9 @@ pub enum Network {
 impl Network {
     /// Returns the addresses of a node.
     ///
-    /// The kernel sends packets for its own addresses over the loopback device. So a node of the WAN advertises an address
-    /// in another subnet, which is routed to the relay. The relay exchanges the two subnets in each packet.
+    /// The kernel sends packets for its own addresses over the loopback device. So a node of the
+    /// WAN advertises an address in another subnet, which is routed to the relay. The relay
+    /// exchanges the two subnets in each packet.
     ///
     /// # Panics
     /// If the number is above 253.
@@ -48,7 +50,8 @@ impl Network {
     }
 }
 
-/// Creates the WAN in the network namespace of a program. The WAN exists until the returned relay is dropped.
+/// Creates the WAN in the network namespace of a program. The WAN exists until the returned relay
+/// is dropped.
 ///
 /// # Errors
 /// Fails if the program has no network of its own, or the kernel has no tun devices.
@@ -70,8 +73,9 @@ pub fn start_wan(process: u32, relay: &Path) -> Result<Worker, String> {
 
 /// Drops all further packets from and to a host. The caller must stop the host's node at once.
 ///
-/// The connections that a node has dialed do not have its address as their source. But a lost host closes no
-/// connection, so the rules also silence each connection that its dialer closes within the next second.
+/// The connections that a node has dialed do not have its address as their source. But a lost host
+/// closes no connection, so the rules also silence each connection that its dialer closes within
+/// the next second.
 ///
 /// # Errors
 /// Fails if the program has no network of its own, or `nft` fails.

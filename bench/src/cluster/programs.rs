@@ -38,11 +38,13 @@ impl Library {
         matches!(self, Self::Go | Self::Al8n | Self::Kinship)
     }
 
-    /// Returns the open files of a node after a mass join: its sockets, its connections and some files of the runtime.
+    /// Returns the open files of a node after a mass join: its sockets, its connections and some
+    /// files of the runtime.
     pub fn files_a_node(self) -> u64 {
         match self {
             Self::Tcp => 24,
-            // Each node has two sockets, six ends of idle streams, and one file for the streams of its join.
+            // Each node has two sockets, six ends of idle streams, and one file for the streams of
+            // its join.
             Self::Net | Self::Quic => 9,
             _ => 6,
         }

@@ -87,7 +87,8 @@ impl Machine {
     }
 }
 
-/// Returns the checkout's commit, with a mark if files have changed. The results and pages of benchmarks do not count.
+/// Returns the checkout's commit, with a mark if files have changed. The results and pages of
+/// benchmarks do not count.
 fn commit() -> String {
     let git = |args: &[&str]| output_of(Process::new("git").args(args));
     let changed = git(&["diff", "--name-only", "HEAD", "--", ":/", ":!/bench/results", ":!/docs"]);
@@ -146,13 +147,15 @@ impl Row {
     }
 }
 
-/// Returns a figure of the mass join, which every run has. It is `None` if the views were never complete.
+/// Returns a figure of the mass join, which every run has. It is `None` if the views were never
+/// complete.
 fn joined(run: &Run, figure: Option<f64>) -> Vec<Option<f64>> {
     let is_complete = run.join.is_some_and(|step| step.took_s.is_some());
     vec![figure.filter(|_| is_complete)]
 }
 
-/// Returns the figures of a part. They are `None` if the part was not reached, and missing if it was not requested.
+/// Returns the figures of a part. They are `None` if the part was not reached, and missing if it
+/// was not requested.
 fn of_part(run: &Run, part: Part, found: Option<Vec<Option<f64>>>) -> Vec<Option<f64>> {
     match found {
         Some(figures) => figures,
@@ -174,7 +177,8 @@ fn killed(run: &Run, of: fn(&Detection) -> &Vec<Option<f64>>) -> Vec<Option<f64>
 }
 
 impl Report {
-    /// Returns the tables in Markdown: one for each size, with a column for each library. The versions follow.
+    /// Returns the tables in Markdown: one for each size, with a column for each library. The
+    /// versions follow.
     pub fn tables(&self) -> String {
         let mut text = self.figures();
         for (library, version) in &self.versions {
@@ -277,7 +281,8 @@ pub(crate) fn failures(run: &Run) -> usize {
     [run.join, run.leave, run.restart].into_iter().flatten().map(|step| step.failed).sum()
 }
 
-/// Returns the median of this library over UDP and TCP, divided by the best median of the other libraries.
+/// Returns the median of this library over UDP and TCP, divided by the best median of the other
+/// libraries.
 fn ratio(row: &Row, cases: &[Case]) -> Option<f64> {
     let median = |case: &Case| row.spread(case)?.finite_median();
     let ours = median(cases.iter().find(|case| case.library == Library::Net)?)?;

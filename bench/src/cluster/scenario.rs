@@ -2,7 +2,8 @@
 //!
 //! - The mass join lasts until each node lists every other.
 //! - In the first minute after a join, idle nodes send more than later.
-//! - The broadcast cannot be compressed. For Go and al8n, the program forwards it, as their users do.
+//! - The broadcast cannot be compressed. For Go and al8n, the program forwards it, as their users
+//!   do.
 //! - The rules of the partition block all new TCP connections, so `tcp` takes no part in it.
 
 use std::time::Duration;
@@ -70,7 +71,8 @@ pub struct Scenario {
     pub killed: Option<usize>,
     /// The share of IP packets that are lost from the first kill on, in percent.
     pub loss_percent: u8,
-    /// The number of processes over which the nodes are spread. With several, there is only the mass join.
+    /// The number of processes over which the nodes are spread. With several, there is only the
+    /// mass join.
     pub processes: usize,
 }
 
@@ -87,10 +89,11 @@ pub struct Run {
     pub false_deaths: usize,
     /// The mass join.
     pub join: Option<Step>,
-    /// The CPU time of the whole process for the mass join, in seconds. If the join was not completed, this and
-    /// the following figures end at the limit.
+    /// The CPU time of the whole process for the mass join, in seconds. If the join was not
+    /// completed, this and the following figures end at the limit.
     pub join_processor_s: Option<f64>,
-    /// The resident bytes for each node after the mass join, without those of the process before it had nodes.
+    /// The resident bytes for each node after the mass join, without those of the process before it
+    /// had nodes.
     pub node_bytes_joined: Option<f64>,
     /// The idle nodes.
     pub idle: Option<Idle>,
@@ -128,21 +131,25 @@ pub struct Idle {
     pub datagrams_per_s: f64,
     /// Bytes that a node sends a second, with all headers.
     pub bytes_per_s: f64,
-    /// The resident bytes for each node at the end, without those of the process before it had nodes.
+    /// The resident bytes for each node at the end, without those of the process before it had
+    /// nodes.
     pub node_bytes: f64,
 }
 
 /// The times at which killed nodes were declared dead.
 #[derive(Clone, Debug, Serialize)]
 pub struct Detection {
-    /// For each killed node: the seconds until the first other node declared it dead. `None` if no node did.
+    /// For each killed node: the seconds until the first other node declared it dead. `None` if no
+    /// node did.
     pub first_s: Vec<Option<f64>>,
-    /// For each killed node: the seconds until the last other node declared it dead. `None` if one did not.
+    /// For each killed node: the seconds until the last other node declared it dead. `None` if one
+    /// did not.
     pub last_s: Vec<Option<f64>>,
 }
 
 impl Scenario {
-    /// Returns the parts that a library supports. `bare` has only pings, and a partition by ports needs datagrams.
+    /// Returns the parts that a library supports. `bare` has only pings, and a partition by ports
+    /// needs datagrams.
     pub(super) fn of(&self, library: Library) -> Self {
         let parts = self
             .parts
@@ -323,8 +330,9 @@ fn detection(answer: &Answer) -> Detection {
     Detection { first_s: all(&answer.first_ms), last_s: all(&answer.last_ms) }
 }
 
-/// Returns the nodes to kill, and the nodes that leave. Without `killed`, one node in a hundred is killed, but at least
-/// one. One in ten leaves. The first node always stays, since the others join through it.
+/// Returns the nodes to kill, and the nodes that leave. Without `killed`, one node in a hundred is
+/// killed, but at least one. One in ten leaves. The first node always stays, since the others join
+/// through it.
 fn nodes_to_end(nodes: usize, killed: Option<usize>, seed: u64) -> (Vec<usize>, Vec<usize>) {
     let mut all: Vec<usize> = (1..nodes).collect();
     all.shuffle(&mut StdRng::seed_from_u64(seed));

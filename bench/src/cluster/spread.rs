@@ -1,4 +1,5 @@
-//! A mass join of nodes that are spread over several processes. One process may have too few open files for all of them.
+//! A mass join of nodes that are spread over several processes. One process may have too few open
+//! files for all of them.
 
 use std::time::Duration;
 

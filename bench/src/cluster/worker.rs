@@ -47,11 +47,13 @@ pub struct Usage {
     pub cpu_time: Duration,
     /// Resident memory now, in bytes.
     pub resident: u64,
-    /// The part of `resident` without pages of files, such as the code that all nodes of a host share.
+    /// The part of `resident` without pages of files, such as the code that all nodes of a host
+    /// share.
     pub anonymous: u64,
     /// Datagrams that left a UDP socket in the network of the process.
     pub datagrams: u64,
-    /// Bytes on the loopback device and on the device of a WAN, with all headers, including those of TCP.
+    /// Bytes on the loopback device and on the device of a WAN, with all headers, including those
+    /// of TCP.
     pub bytes: u64,
 }
 
@@ -85,8 +87,8 @@ impl Worker {
     /// Sends a command, and returns the answer.
     ///
     /// # Errors
-    /// Fails if the command failed, the process has ended, or it does not answer in time. Do not use the program after
-    /// that.
+    /// Fails if the command failed, the process has ended, or it does not answer in time. Do not
+    /// use the program after that.
     pub fn ask(&mut self, command: &Command, patience: Duration) -> Result<Answer, String> {
         let line = serde_json::to_string(command).map_err(|error| error.to_string())?;
         writeln!(self.input, "{line}")

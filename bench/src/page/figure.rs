@@ -112,7 +112,8 @@ figures! {
     ReplayCost: Factor, Neither, "both times with replay protection, relative to without";
 }
 
-/// A library with its transport or its settings. The columns of a table have the order of the variants.
+/// A library with its transport or its settings. The columns of a table have the order of the
+/// variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Column {
     Net,

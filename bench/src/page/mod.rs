@@ -1,7 +1,8 @@
 //! Writes `docs/PERFORMANCE.md`, and the table of figures in the README.
 //!
-//! The measurements are divided into [slices](Slice). `measure` runs one slice, whose results go into a file. `render`
-//! reads only these results, so one slice can be repeated, and the text can change without a measurement.
+//! The measurements are divided into [slices](Slice). `measure` runs one slice, whose results go
+//! into a file. `render` reads only these results, so one slice can be repeated, and the text can
+//! change without a measurement.
 
 mod figure;
 mod measure;
@@ -38,7 +39,8 @@ pub struct Page {
 }
 
 impl Page {
-    /// Returns the page in `docs`. Its results are part of the repository, so that any checkout can repeat one slice.
+    /// Returns the page in `docs`. Its results are part of the repository, so that any checkout can
+    /// repeat one slice.
     pub fn published() -> Self {
         let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
         let store = bench.join("results");
@@ -52,7 +54,8 @@ impl Page {
         Self { settings: Settings::trial(), output: store.clone(), store, readme: None }
     }
 
-    /// Measures slices, and replaces their stored results. A slice that fails keeps its former results.
+    /// Measures slices, and replaces their stored results. A slice that fails keeps its former
+    /// results.
     ///
     /// # Errors
     /// Fails if a program cannot be built or started, or if the limits of the host are too low.
@@ -71,11 +74,12 @@ impl Page {
         Ok(())
     }
 
-    /// Measures the slices without stored results, and writes the page, its plot and the README's table.
+    /// Measures the slices without stored results, and writes the page, its plot and the README's
+    /// table.
     ///
     /// # Errors
-    /// Fails like [`measure`](Self::measure), or if stored results are invalid. After it has written the files, it fails
-    /// if the results contradict a comparison in the text.
+    /// Fails like [`measure`](Self::measure), or if stored results are invalid. After it has
+    /// written the files, it fails if the results contradict a comparison in the text.
     pub fn write(&self) -> Result<(), String> {
         let mut all = AllResults::new();
         for &slice in Slice::value_variants() {

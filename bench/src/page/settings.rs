@@ -1,4 +1,5 @@
-//! The sizes and times of the measurements. They are stored with the results, because the page quotes them.
+//! The sizes and times of the measurements. They are stored with the results, because the page
+//! quotes them.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +8,8 @@ pub(super) const RUNS: u64 = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
-    /// A trial omits the libraries that need a build of their own, except for chitchat, and for Go in `lan` and `distance`.
+    /// A trial omits the libraries that need a build of their own, except for chitchat, and for Go
+    /// in `lan` and `distance`.
     pub(super) is_trial: bool,
     /// The nodes of the life cycle, of the idle clusters and of the LAN.
     pub(super) nodes: usize,
@@ -43,14 +45,16 @@ impl Settings {
     pub(super) fn published() -> Self {
         Self {
             is_trial: false,
-            // With 200 nodes, Go memberlist can overload two cores, and then declares running nodes dead.
+            // With 200 nodes, Go memberlist can overload two cores, and then declares running nodes
+            // dead.
             nodes: 100,
             limit_s: 150,
             settle_s: 5,
             first_window_s: 60,
             // The connections of the join have been closed by then, after 60 s without use.
             steady_from_s: 90,
-            // 100 nodes have a push/pull interval of 90 s. A shorter window could miss all push/pulls.
+            // 100 nodes have a push/pull interval of 90 s. A shorter window could miss all
+            // push/pulls.
             steady_window_s: 90,
             wan_nodes: 40,
             // With WAN settings, 40 nodes have a push/pull interval of 120 s.

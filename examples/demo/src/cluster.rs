@@ -94,7 +94,8 @@ impl Watch {
         lock(&self.seen)
     }
 
-    /// Waits until a condition holds. The condition is checked after each report, and at least every 10 ms.
+    /// Waits until a condition holds. The condition is checked after each report, and at least
+    /// every 10 ms.
     pub(crate) async fn until(
         &self,
         what: &str,
@@ -244,8 +245,8 @@ impl Cluster {
 
     /// Returns whether every running node has reported the death of the stopped one.
     ///
-    /// The reports come later than the changes of the views. After a restart, a late report would count as a false
-    /// death.
+    /// The reports come later than the changes of the views. After a restart, a late report would
+    /// count as a false death.
     pub(crate) fn all_reported(&self) -> bool {
         let seen = self.watch.seen();
         self.running().all(|node| seen.reported_by.contains(node.name()))

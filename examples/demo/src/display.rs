@@ -1,5 +1,5 @@
-//! The output of the demo. A terminal shows a progress line and a live table of members. Other outputs get plain lines,
-//! or with `--json` one object at the end.
+//! The output of the demo. A terminal shows a progress line and a live table of members. Other
+//! outputs get plain lines, or with `--json` one object at the end.
 
 use std::cell::Cell;
 use std::io::{IsTerminal, Write};

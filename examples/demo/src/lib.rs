@@ -1,8 +1,8 @@
 //! The life of a cluster in one process, with real nodes over loopback sockets.
 //!
-//! The nodes form a cluster, and spread a message and a change of meta. One node fails and returns, another one leaves,
-//! and all shut down. Each step waits for its result and prints the time. If the result does not come, the run fails.
-//! It also fails if a healthy node was declared dead.
+//! The nodes form a cluster, and spread a message and a change of meta. One node fails and returns,
+//! another one leaves, and all shut down. Each step waits for its result and prints the time. If
+//! the result does not come, the run fails. It also fails if a healthy node was declared dead.
 //!
 //! | flag | effect |
 //! |---|---|
@@ -12,8 +12,8 @@
 //! | `--transport quic` | The nodes use QUIC. Each has a certificate for its name, from a new CA. With `--encrypt`, the key replaces the certificates. |
 //! | `--transport tcp` | The nodes use TCP with TLS, with such certificates. |
 //!
-//! During a rotation of the key, no message may be lost, and no node suspected. Go's format has no messages to change
-//! keys, so with `--wire` the key is replaced on each node separately.
+//! During a rotation of the key, no message may be lost, and no node suspected. Go's format has no
+//! messages to change keys, so with `--wire` the key is replaced on each node separately.
 //!
 //! ```text
 //! cargo run -p memberlist-demo
@@ -44,7 +44,8 @@ struct Flags {
     /// The timing of the protocol.
     #[arg(long, value_enum, default_value_t = Preset::Local)]
     preset: Preset,
-    /// The transport: net (UDP and TCP), quic, or tcp (with TLS). The last two need the cargo feature of their name.
+    /// The transport: net (UDP and TCP), quic, or tcp (with TLS). The last two need the cargo
+    /// feature of their name.
     #[arg(long, default_value_t)]
     transport: TransportKind,
     /// The format on the wire.
@@ -123,7 +124,8 @@ struct Summary {
 pub async fn main() -> ExitCode {
     let flags = Flags::parse();
     let display = display::Display::new(flags.json);
-    // All nodes share one process, so they soon need more file descriptors than the usual soft limit allows.
+    // All nodes share one process, so they soon need more file descriptors than the usual soft
+    // limit allows.
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         display.note(&format!("could not raise the limit of file descriptors: {error}"));
     }

@@ -19,7 +19,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Prepares the transports for nodes with these names. QUIC needs no certificates if the nodes have keys.
+    /// Prepares the transports for nodes with these names. QUIC needs no certificates if the nodes
+    /// have keys.
     #[cfg(any(feature = "quic", feature = "tcp"))]
     pub(crate) fn new(
         kind: TransportKind,

@@ -116,7 +116,8 @@ pub(crate) async fn rotate(
 /// The tasks that send messages. Each one runs until it is stopped, or until its first error.
 type Senders = JoinSet<Result<Sent, String>>;
 
-/// Waits for a step. Fails at once if a sender fails, since the step would wait for its messages in vain.
+/// Waits for a step. Fails at once if a sender fails, since the step would wait for its messages in
+/// vain.
 async fn unless_one_fails(
     senders: &mut Senders,
     step: impl Future<Output = Result<(), Box<dyn Error>>>,
@@ -169,7 +170,8 @@ struct Sent {
     broadcasts: usize,
 }
 
-/// Replaces the key with one call, or step by step on each node, since Go's format has no messages to change keys.
+/// Replaces the key with one call, or step by step on each node, since Go's format has no messages
+/// to change keys.
 async fn replace_key<T: Transport>(
     nodes: &[Memberlist<T>],
     wire: Wire,

@@ -131,7 +131,8 @@ async fn meta(
 ) -> Result<f64, Box<dyn Error>> {
     let began = Instant::now();
     let name = cluster.slots[1].name.clone();
-    // The call returns after all retransmissions. The other nodes know the new meta long before that.
+    // The call returns after all retransmissions. The other nodes know the new meta long before
+    // that.
     let node = cluster.node(1)?.clone();
     let update = tokio::spawn(async move { node.update_meta("role=leader").await });
     let holds = || {

@@ -53,10 +53,12 @@ pub enum BindError {
 impl AnyTransport {
     /// Binds the transport that the settings name. The caller must be within a tokio runtime.
     ///
-    /// The transport reads its certificate files again when they change. QUIC without certificates needs a node with keys.
+    /// The transport reads its certificate files again when they change. QUIC without certificates
+    /// needs a node with keys.
     ///
     /// # Errors
-    /// Fails if the transport is not compiled in, or if the settings, the files or the address cannot be used.
+    /// Fails if the transport is not compiled in, or if the settings, the files or the address
+    /// cannot be used.
     pub fn bind(config: &TransportConfig) -> Result<Self, BindError> {
         check(config.kind, config.tls.is_some())?;
         config.tls.iter().try_for_each(TlsPaths::check)?;
@@ -88,7 +90,8 @@ impl AnyTransport {
         }
     }
 
-    /// Works like [`bind`](Self::bind), but uses these certificates instead of the files of the settings.
+    /// Works like [`bind`](Self::bind), but uses these certificates instead of the files of the
+    /// settings.
     ///
     /// # Errors
     /// The same as for `bind`.

@@ -61,7 +61,8 @@ impl TryFrom<String> for TransportKind {
     }
 }
 
-/// The settings of an [`AnyTransport`](super::AnyTransport). With the feature `serde`, they can come from a file.
+/// The settings of an [`AnyTransport`](super::AnyTransport). With the feature `serde`, they can
+/// come from a file.
 ///
 /// ```toml
 /// kind = "tcp"
@@ -82,11 +83,11 @@ pub struct TransportConfig {
     /// The address at which other nodes reach this node. Default `None`: [an address of this
     /// machine](crate::guide::transports#the-default-advertise-address).
     pub advertise_addr: Option<SocketAddr>,
-    /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other transports always show
-    /// crashes.
+    /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other
+    /// transports always show crashes.
     pub shows_crashes: bool,
-    /// The certificate files. `tcp` and `quic` can have them, and `net` rejects them. Without them, `quic` needs a node
-    /// with keys.
+    /// The certificate files. `tcp` and `quic` can have them, and `net` rejects them. Without them,
+    /// `quic` needs a node with keys.
     pub tls: Option<TlsPaths>,
     /// The limits and timeouts that differ from the transport's defaults. Default: none.
     pub tuning: TransportTuning,
@@ -112,7 +113,8 @@ impl Default for TransportConfig {
     }
 }
 
-/// The paths of a node's certificate files, as PEM or DER. Relative paths start at the working directory.
+/// The paths of a node's certificate files, as PEM or DER. Relative paths start at the working
+/// directory.
 ///
 /// Set either `dir`, or all of `cert`, `key` and `ca`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -123,7 +125,8 @@ impl Default for TransportConfig {
 )]
 #[non_exhaustive]
 pub struct TlsPaths {
-    /// A directory with `tls.crt`, `tls.key`, `ca.crt` and optionally `ca.crl`. The next three paths are then empty.
+    /// A directory with `tls.crt`, `tls.key`, `ca.crt` and optionally `ca.crl`. The next three
+    /// paths are then empty.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub dir: Option<PathBuf>,
     /// The certificate of this node, and its chain.
@@ -138,8 +141,8 @@ pub struct TlsPaths {
     /// The revocation lists of the CAs. Default `None`.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub crl: Option<PathBuf>,
-    /// Whether a certificate is valid only for [the member that it names](crate::guide::security#certificates).
-    /// Default `false`.
+    /// Whether a certificate is valid only for
+    /// [the member that it names](crate::guide::security#certificates). Default `false`.
     #[cfg_attr(feature = "serde", serde(default))]
     pub bind_names: bool,
 }

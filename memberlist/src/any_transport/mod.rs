@@ -67,7 +67,8 @@ pub enum AnyStream {
     Quic(crate::quic::QuicStream),
 }
 
-/// Evaluates `$call` with the content of any variant. `$stream` is the constructor of the matching stream.
+/// Evaluates `$call` with the content of any variant. `$stream` is the constructor of the matching
+/// stream.
 macro_rules! dispatch {
     ($value:expr, |$inner:ident $(, $stream:ident)?| $call:expr) => {
         match $value {
@@ -149,7 +150,8 @@ impl AnyTransport {
         }
     }
 
-    /// Writes the metrics of TCP or QUIC to the current recorder. From the first call on, the node no longer does that.
+    /// Writes the metrics of TCP or QUIC to the current recorder. From the first call on, the node
+    /// no longer does that.
     #[cfg(feature = "metrics")]
     pub fn record_metrics(&self) {
         match self {
@@ -162,7 +164,8 @@ impl AnyTransport {
         }
     }
 
-    /// Describes these metrics to the recorder. Call it once, before the first [`record_metrics`](Self::record_metrics).
+    /// Describes these metrics to the recorder. Call it once, before the first
+    /// [`record_metrics`](Self::record_metrics).
     #[cfg(feature = "metrics")]
     pub fn describe_metrics(&self) {
         match self {

@@ -10,8 +10,8 @@ macro_rules! tuning {
         /// The limits and timeouts in a [`TransportConfig`](super::TransportConfig).
         ///
         /// Each field replaces the field of the same name in `NetConfig`, `TcpConfig` or
-        /// `QuicConfig`, which describe them. `None` keeps the transport's default. A field that the
-        /// chosen transport lacks is an error.
+        /// `QuicConfig`, which describe them. `None` keeps the transport's default. A field that
+        /// the chosen transport lacks is an error.
         #[derive(Clone, PartialEq, Eq, Debug, Default)]
         #[non_exhaustive]
         pub struct TransportTuning {

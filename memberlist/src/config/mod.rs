@@ -1,8 +1,8 @@
 //! The settings of a node. Those of the protocol are in [`memberlist_protocol::Config`].
 //!
-//! A new setting needs a field in [`Config`] with its default, its limits in [`validate`], and a row in `serde`, which reads
-//! and writes settings files. It also needs a row in the manual's page about tuning. Limits that depend on the transport are
-//! in `handle::builder::check`.
+//! A new setting needs a field in [`Config`] with its default, its limits in [`validate`], and a
+//! row in `serde`, which reads and writes settings files. It also needs a row in the manual's page
+//! about tuning. Limits that depend on the transport are in `handle::builder::check`.
 
 #[cfg(feature = "serde")]
 pub(crate) mod serde;
@@ -36,39 +36,46 @@ pub struct Config {
     pub name: String,
     /// Bytes that this node announces to every member. Default: none.
     ///
-    /// The limit is [`max_meta_bytes`](memberlist_protocol::Config::max_meta_bytes). That many bytes must fit
-    /// into a packet, together with the name, the label and the encryption.
+    /// The limit is [`max_meta_bytes`](memberlist_protocol::Config::max_meta_bytes). That many
+    /// bytes must fit into a packet, together with the name, the label and the encryption.
     pub meta: Bytes,
     /// The settings of the protocol.
     pub protocol: memberlist_protocol::Config,
     /// The *seeds*: addresses of members through which this node joins a cluster. Default: none.
     ///
-    /// The node joins them at its start, and again whenever it has no other members. The entries have the same form as
-    /// for [`join`](crate::Memberlist::join). Host names are resolved again at each attempt. Without seeds, the node
-    /// joins a cluster only when `join` is called. See also [`seed_check_interval`](Self::seed_check_interval) and
+    /// The node joins them at its start, and again whenever it has no other members. The entries
+    /// have the same form as for [`join`](crate::Memberlist::join). Host names are resolved again
+    /// at each attempt. Without seeds, the node joins a cluster only when `join` is called. See
+    /// also [`seed_check_interval`](Self::seed_check_interval) and
     /// [`set_seeds`](crate::Memberlist::set_seeds).
     pub seeds: Vec<String>,
-    /// The longest backoff between two attempts to join the seeds. Default: 30 s. At least 1 s, at most 1 day.
+    /// The longest backoff between two attempts to join the seeds. Default: 30 s. At least 1 s, at
+    /// most 1 day.
     ///
-    /// The first backoff is 1 s. Each further backoff is twice as long as the one before. Failures are normal while a new
-    /// cluster starts, so the node logs them at `warn` only once the backoff has reached this maximum.
+    /// The first backoff is 1 s. Each further backoff is twice as long as the one before. Failures
+    /// are normal while a new cluster starts, so the node logs them at `warn` only once the backoff
+    /// has reached this maximum.
     pub seed_retry_interval: Duration,
-    /// The longest time between two checks of the seeds while the node has members. Default: 15 s. Zero disables them.
+    /// The longest time between two checks of the seeds while the node has members. Default: 15 s.
+    /// Zero disables them.
     ///
-    /// A check joins seeds that are no members, which heals a split cluster. About four members of a cluster of any size
-    /// make one in each interval. The first checks after a start come sooner. At least 1 s, at most 1 day.
+    /// A check joins seeds that are no members, which heals a split cluster. About four members of
+    /// a cluster of any size make one in each interval. The first checks after a start come sooner.
+    /// At least 1 s, at most 1 day.
     ///
-    /// Each isolated node checks too. A check joins up to three seeds, and sends nothing if all seeds are members. The
-    /// address of a load balancer is never a member's address, so the checks always join it.
+    /// Each isolated node checks too. A check joins up to three seeds, and sends nothing if all
+    /// seeds are members. The address of a load balancer is never a member's address, so the checks
+    /// always join it.
     ///
-    /// If a seed's name has both IPv4 and IPv6 addresses, a node checks only those in the IP version of its own advertised
-    /// address. A member advertises a single address, so its address in the other version would look like a node that has
-    /// not joined yet.
+    /// If a seed's name has both IPv4 and IPv6 addresses, a node checks only those in the IP
+    /// version of its own advertised address. A member advertises a single address, so its address
+    /// in the other version would look like a node that has not joined yet.
     ///
-    /// A seed may be replaced by a process with another name at the same address. If the cluster enforces a label, keys or
-    /// certificates, a check joins that process within a minute. Otherwise the process may belong to another cluster. A
-    /// member that still has a record of the former seed then does not join, and logs a warning that names the seed. Go's
-    /// format cannot show the reason for that warning. A seed that has left and still runs stays out in any case.
+    /// A seed may be replaced by a process with another name at the same address. If the cluster
+    /// enforces a label, keys or certificates, a check joins that process within a minute.
+    /// Otherwise the process may belong to another cluster. A member that still has a record of the
+    /// former seed then does not join, and logs a warning that names the seed. Go's format cannot
+    /// show the reason for that warning. A seed that has left and still runs stays out in any case.
     pub seed_check_interval: Duration,
     /// The settings for resolving the host names of seeds.
     #[cfg(feature = "dns")]
@@ -81,49 +88,55 @@ pub struct Config {
     pub join_concurrency: usize,
     /// The number of inbound streams that are served at the same time. Default: 256.
     ///
-    /// Up to twice as many further streams are rejected with a request to retry. The node reads at most 72 KiB of a
-    /// rejected stream, for at most 2 s or a third of `stream_timeout`, whichever is shorter. A stream above both limits
-    /// waits up to 50 ms for another one to end. If none ends, the stream is closed and counted.
+    /// Up to twice as many further streams are rejected with a request to retry. The node reads at
+    /// most 72 KiB of a rejected stream, for at most 2 s or a third of `stream_timeout`, whichever
+    /// is shorter. A stream above both limits waits up to 50 ms for another one to end. If none
+    /// ends, the stream is closed and counted.
     ///
-    /// The streams of reliable messages and requests have a limit of the same size for themselves, since they can wait for
-    /// the application. Each carries many calls of one member. Streams with one call, from Go nodes and older releases, have
-    /// a third such limit. At the limit, the oldest stream that has only waiting messages gives its place to a new one.
+    /// The streams of reliable messages and requests have a limit of the same size for themselves,
+    /// since they can wait for the application. Each carries many calls of one member. Streams with
+    /// one call, from Go nodes and older releases, have a third such limit. At the limit, the
+    /// oldest stream that has only waiting messages gives its place to a new one.
     pub max_inbound_streams: usize,
-    /// The bytes of stream messages that are held at the same time, over all streams. Default: 64 MiB.
+    /// The bytes of stream messages that are held at the same time, over all streams. Default:
+    /// 64 MiB.
     ///
-    /// The limit applies once to the protocol, and once to the application's messages and requests. So an application
-    /// that does not read its queue cannot stop the protocol. Messages leave 20 MiB of their limit to requests.
+    /// The limit applies once to the protocol, and once to the application's messages and requests.
+    /// So an application that does not read its queue cannot stop the protocol. Messages leave
+    /// 20 MiB of their limit to requests.
     ///
-    /// Must be at least the size of the largest message, 40 MiB. A message counts while it is read, while it waits for
-    /// the application, and while its members wait to be merged. Each member counts 200 bytes more than its size on the
-    /// wire. The first 64 KiB of a stream do not count.
+    /// Must be at least the size of the largest message, 40 MiB. A message counts while it is read,
+    /// while it waits for the application, and while its members wait to be merged. Each member
+    /// counts 200 bytes more than its size on the wire. The first 64 KiB of a stream do not count.
     ///
-    /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The node ends a stream
-    /// that gets no room within `stream_timeout`. It also ends a stream that exceeds the limit for half of
-    /// `stream_timeout` while others wait. Both cases are counted in
-    /// [`Drops::streams`](crate::Drops::streams). A reliable message waits for room at its sender, and so does a
-    /// request until its own timeout.
+    /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The
+    /// node ends a stream that gets no room within `stream_timeout`. It also ends a stream that
+    /// exceeds the limit for half of `stream_timeout` while others wait. Both cases are counted in
+    /// [`Drops::streams`](crate::Drops::streams). A reliable message waits for room at its sender,
+    /// and so does a request until its own timeout.
     pub max_buffered_stream_bytes: usize,
     /// The number of user messages that are queued for the application. Default: 1,024.
     ///
-    /// If the queue is full, messages from packets are dropped and counted. Messages from streams wait, which
-    /// slows their senders down.
+    /// If the queue is full, messages from packets are dropped and counted. Messages from streams
+    /// wait, which slows their senders down.
     pub message_capacity: usize,
     /// The number of events that are queued for one subscriber. Default: 1,024.
     ///
-    /// If the queue is full, a new snapshot replaces the events. The delegate has a second queue of this size for ping
-    /// results. If the second queue is full, further results are dropped and counted.
+    /// If the queue is full, a new snapshot replaces the events. The delegate has a second queue of
+    /// this size for ping results. If the second queue is full, further results are dropped and
+    /// counted.
     pub event_capacity: usize,
     /// The bytes of application states that are queued for
     /// [`merge_remote_state`](crate::Delegate::merge_remote_state). Default: 40 MiB.
     ///
-    /// Must be more than the largest state, 20 MiB. Each state counts 128 bytes more than its size. If the queue is
-    /// full, the newest state is dropped and counted. A later exchange transfers the state again.
+    /// Must be more than the largest state, 20 MiB. Each state counts 128 bytes more than its size.
+    /// If the queue is full, the newest state is dropped and counted. A later exchange transfers
+    /// the state again.
     pub max_waiting_state_bytes: usize,
     /// The name of the cluster, at most 255 bytes. Default: none. Go: `Label`.
     ///
-    /// All nodes of a cluster need the same label. Packets and streams of other clusters are rejected and
-    /// counted.
+    /// All nodes of a cluster need the same label. Packets and streams of other clusters are
+    /// rejected and counted.
     pub label: String,
     /// Whether this node sends its label. Default: on.
     ///
@@ -142,10 +155,11 @@ pub struct Config {
 
 /// The labels that a node accepts.
 ///
-/// To add a label to a running cluster, take three steps. Finish each step on all nodes before the next one:
+/// To add a label to a running cluster, take three steps. Finish each step on all nodes before the
+/// next one:
 ///
-/// 1. Set the label, with [`Optional`](Self::Optional) and with [`label_outgoing`](Config::label_outgoing)
-///    off.
+/// 1. Set the label, with [`Optional`](Self::Optional) and with
+///    [`label_outgoing`](Config::label_outgoing) off.
 /// 2. Switch `label_outgoing` on.
 /// 3. Set [`Check`](Self::Check).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -165,8 +179,9 @@ pub enum InboundLabel {
 
 /// The keys of a node, and the settings of encryption.
 ///
-/// The switches [`encrypt_outgoing`](Self::encrypt_outgoing) and [`verify_incoming`](Self::verify_incoming) let a running
-/// cluster start to encrypt without downtime. [The manual](crate::guide::rotation#introduce-keys) has the steps.
+/// The switches [`encrypt_outgoing`](Self::encrypt_outgoing) and
+/// [`verify_incoming`](Self::verify_incoming) let a running cluster start to encrypt without
+/// downtime. [The manual](crate::guide::rotation#introduce-keys) has the steps.
 ///
 /// ```
 /// use memberlist::{Config, Encryption};
@@ -181,32 +196,36 @@ pub enum InboundLabel {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Encryption {
-    /// The keys. Clones of a keyring share their keys, so a clone can change them while the node runs.
+    /// The keys. Clones of a keyring share their keys, so a clone can change them while the node
+    /// runs.
     ///
-    /// Create one keyring for each cluster. If a node with another label has used this one first, a node with a join key,
-    /// a schedule and no keyring file starts its own, which no clone reaches.
+    /// Create one keyring for each cluster. If a node with another label has used this one first, a
+    /// node with a join key, a schedule and no keyring file starts its own, which no clone reaches.
     pub keyring: Keyring,
     /// Whether this node encrypts what it sends. Default: on. Go: `GossipVerifyOutgoing`.
     ///
-    /// If this is off while `verify_incoming` is on, nodes reject each other's messages. The node logs a
-    /// warning about that when it starts. A change does not affect open streams.
+    /// If this is off while `verify_incoming` is on, nodes reject each other's messages. The node
+    /// logs a warning about that when it starts. A change does not affect open streams.
     pub encrypt_outgoing: bool,
-    /// Whether this node rejects messages that are not encrypted. Default: on. Go: `GossipVerifyIncoming`.
+    /// Whether this node rejects messages that are not encrypted. Default: on. Go:
+    /// `GossipVerifyIncoming`.
     ///
     /// When this is switched on, open streams without encryption end.
     pub verify_incoming: bool,
-    /// Whether this node accepts encryption version 0, which Go nodes of protocol version 1 use. Default:
-    /// off.
+    /// Whether this node accepts encryption version 0, which Go nodes of protocol version 1 use.
+    /// Default: off.
     ///
     /// An attacker on the network can truncate captured messages of this version.
     pub accept_v0: bool,
     /// The file to which the keyring is written when a member changes it. Default: none.
     ///
-    /// The node checks the file each second, and [applies outside changes](crate::guide::rotation#keys-from-a-secret-store).
-    /// A relative path is resolved when the node starts.
+    /// The node checks the file each second, and
+    /// [applies outside changes](crate::guide::rotation#keys-from-a-secret-store). A relative path
+    /// is resolved when the node starts.
     ///
-    /// A node sends a returning member only keys that it has received in a rotation. So if all running members have started
-    /// from copies of this file, a member with an older key needs the next rotation.
+    /// A node sends a returning member only keys that it has received in a rotation. So if all
+    /// running members have started from copies of this file, a member with an older key needs the
+    /// next rotation.
     pub keyring_file: Option<PathBuf>,
     /// The keys that [admit hosts](crate::guide::rotation#a-join-key), and that no rotation
     /// removes. Default: none.
@@ -218,16 +237,19 @@ pub struct Encryption {
     ///
     /// The node never writes it. [`with_join_key_file`](Self::with_join_key_file) sets both fields.
     pub join_key_file: Option<PathBuf>,
-    /// The age at which the cluster [replaces its key](crate::guide::rotation#rotate-on-a-schedule), at least 10 s. Default:
+    /// The age at which the cluster
+    /// [replaces its key](crate::guide::rotation#rotate-on-a-schedule), at least 10 s. Default:
     /// none.
     ///
-    /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The node needs
-    /// [`join_keys`](Self::join_keys) or a [`keyring_file`](Self::keyring_file) that it can write, and a wire format other than HashiCorp's.
+    /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The
+    /// node needs [`join_keys`](Self::join_keys) or a [`keyring_file`](Self::keyring_file) that it
+    /// can write, and a wire format other than HashiCorp's.
     pub rotate_every: Option<Duration>,
     /// How long a scheduled rotation keeps the previous key. Default: a day, or half of
     /// [`rotate_every`](Self::rotate_every) if that is shorter.
     ///
-    /// A member that has left gets the new key if it returns within this time. The limit is 32 intervals.
+    /// A member that has left gets the new key if it returns within this time. The limit is 32
+    /// intervals.
     pub grace_period: Option<Duration>,
 }
 
@@ -255,7 +277,8 @@ impl Encryption {
 
     /// Creates settings for a node that has only the [join keys](Self::join_keys) in this file.
     ///
-    /// The file has one key in base64 on each line, or the format of a [keyring file](Self::from_file). It may be read-only.
+    /// The file has one key in base64 on each line, or the format of a
+    /// [keyring file](Self::from_file). It may be read-only.
     ///
     /// # Errors
     /// Fails if the file cannot be read, or has no keys.
@@ -279,7 +302,8 @@ impl Encryption {
         self.grace_period.unwrap_or((interval / 2).min(Duration::from_secs(86_400)))
     }
 
-    /// Creates settings with one key, and both switches on. The key is 16, 24 or 32 bytes in base64.
+    /// Creates settings with one key, and both switches on. The key is 16, 24 or 32 bytes in
+    /// base64.
     ///
     /// The commands `memberlist-agent keygen` and `openssl rand -base64 32` create such keys.
     ///
@@ -291,9 +315,10 @@ impl Encryption {
 
     /// Reads the keys from a file, and writes later changes of the keyring to it.
     ///
-    /// The file is a JSON array of keys in base64, the primary key first, as in Serf. If the file is missing or empty,
-    /// it is created with `keys`. A relative path is resolved when this function is called. If a killed process left
-    /// temporary files beside the file, they are removed.
+    /// The file is a JSON array of keys in base64, the primary key first, as in Serf. If the file
+    /// is missing or empty, it is created with `keys`. A relative path is resolved when this
+    /// function is called. If a killed process left temporary files beside the file, they are
+    /// removed.
     ///
     /// # Errors
     /// Fails if the file cannot be read or written, or there are no keys.
@@ -367,7 +392,8 @@ impl Config {
         Meter
     }
 
-    /// Returns the labels for the metrics of the transport: those of the node, or its name if it has none.
+    /// Returns the labels for the metrics of the transport: those of the node, or its name if it
+    /// has none.
     pub(crate) fn transport_labels(&self) -> Vec<(String, String)> {
         #[cfg(feature = "metrics")]
         if !self.metrics.labels.is_empty() {

@@ -1,4 +1,5 @@
-//! Validates the settings that need no transport. `handle::builder::check` validates the others when the node starts.
+//! Validates the settings that need no transport. `handle::builder::check` validates the others
+//! when the node starts.
 
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::{ConfigError, ConfigFault, NodeId};
@@ -42,7 +43,8 @@ fn limit_errors(config: &Config) -> Vec<ConfigFault> {
 }
 
 impl Config {
-    /// Checks all settings that can be checked without a transport, including those of the protocol.
+    /// Checks all settings that can be checked without a transport, including those of the
+    /// protocol.
     ///
     /// # Errors
     /// Returns all errors, not only the first one.

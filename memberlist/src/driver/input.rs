@@ -1,7 +1,7 @@
 //! Waits for the next input of the driver.
 //!
-//! The sources take turns in being checked first, so a busy one starves no other. `select!` would draw the order at random,
-//! and a run on the in-memory network would then not repeat.
+//! The sources take turns in being checked first, so a busy one starves no other. `select!` would
+//! draw the order at random, and a run on the in-memory network would then not repeat.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,8 +1,9 @@
 //! Calls the notifications of the delegate.
 //!
-//! Notifications may block, so they run on [other threads](crate::blocking). A blocked worker thread can delay the
-//! sockets and timers of the whole runtime, even if other workers are idle. The other members would then suspect this
-//! node. The calls are made one at a time, in order. They use a thread only while there are notifications.
+//! Notifications may block, so they run on [other threads](crate::blocking). A blocked worker
+//! thread can delay the sockets and timers of the whole runtime, even if other workers are idle.
+//! The other members would then suspect this node. The calls are made one at a time, in order. They
+//! use a thread only while there are notifications.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -58,7 +59,8 @@ pub(crate) async fn notify_rest(
     notify_all(notices, NoticeStream::poll_next, NoticeStream::try_next, call).await;
 }
 
-/// Passes the entries of a queue to `call` on another thread, which is used until the queue is empty.
+/// Passes the entries of a queue to `call` on another thread, which is used until the queue is
+/// empty.
 async fn notify_all<Q: Send + 'static, N: Send + 'static>(
     mut queue: Q,
     poll_next: fn(&mut Q, &mut Context<'_>) -> Poll<Option<N>>,
@@ -97,8 +99,8 @@ fn notify(delegate: &dyn Delegate, notice: Notice) {
     }
 }
 
-/// Calls the delegate and catches a panic, so that later notifications are still delivered. Returns whether
-/// the call succeeded.
+/// Calls the delegate and catches a panic, so that later notifications are still delivered. Returns
+/// whether the call succeeded.
 fn catch_panic(panics: &RateLimit, call: impl FnOnce()) -> bool {
     let succeeded = catch_unwind(AssertUnwindSafe(call)).is_ok();
     if !succeeded {

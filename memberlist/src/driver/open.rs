@@ -21,7 +21,8 @@ impl Driver {
         let id = request.id;
         let peer = request.to.clone();
 
-        // An idle stream has a task of another type, which needs less memory than that of an exchange.
+        // An idle stream has a task of another type, which needs less memory than that of an
+        // exchange.
         if request.kind == StreamRequestKind::Watch {
             let (stop, stopped) = oneshot::channel();
             self.idle_streams.insert(id, stop);
@@ -52,8 +53,8 @@ impl Driver {
             let response = result.unwrap_or_else(StreamResponse::Failed);
             shared.commands.tell(Command::StreamDone(id, response)).await;
         };
-        // If the log level disables `span`, the task would lose the parent spans as well. So the task also gets the
-        // current span.
+        // If the log level disables `span`, the task would lose the parent spans as well. So the
+        // task also gets the current span.
         self.streams.spawn(task.boxed().instrument(span).in_current_span());
     }
 }

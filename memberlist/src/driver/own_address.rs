@@ -1,8 +1,8 @@
 //! Follows changes of this node's address.
 //!
-//! The advertised address may change while the node runs, by DHCP or because the network started after the
-//! node. The transport is asked for the address when the machine's addresses change, before a join, and every
-//! 30 s.
+//! The advertised address may change while the node runs, by DHCP or because the network started
+//! after the node. The transport is asked for the address when the machine's addresses change,
+//! before a join, and every 30 s.
 
 use std::io;
 use std::sync::Arc;

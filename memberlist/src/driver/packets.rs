@@ -62,7 +62,8 @@ pub(crate) fn receive(
     })
 }
 
-/// Removes the layers of a packet and passes it to the state machine. Returns whether it was authentic and fresh.
+/// Removes the layers of a packet and passes it to the state machine. Returns whether it was
+/// authentic and fresh.
 pub(crate) fn take_packet(
     peer: &Peer,
     packet: &mut [u8],
@@ -88,8 +89,8 @@ pub(crate) fn take_packet(
     }
 }
 
-/// Waits until a packet is sent, for at most `budget`, and subtracts the waiting time from `budget`. Returns `None`
-/// if the time ran out.
+/// Waits until a packet is sent, for at most `budget`, and subtracts the waiting time from
+/// `budget`. Returns `None` if the time ran out.
 pub(crate) async fn send_within<R>(
     budget: &mut Duration,
     sending: impl Future<Output = R>,

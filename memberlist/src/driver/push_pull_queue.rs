@@ -1,8 +1,9 @@
 //! A queue of push/pulls that peers have started.
 //!
-//! The state machine serves `max_push_pulls` push/pulls at the same time. Up to as many wait in this queue, as
-//! long as the tasks of their streams wait. The states in the queue still count towards the memory limit of streams.
-//! The queue is short enough that the last entry has a chance to be served in time.
+//! The state machine serves `max_push_pulls` push/pulls at the same time. Up to as many wait in
+//! this queue, as long as the tasks of their streams wait. The states in the queue still count
+//! towards the memory limit of streams. The queue is short enough that the last entry has a chance
+//! to be served in time.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -16,7 +17,8 @@ use crate::command::QueuedPushPull;
 pub(crate) struct PushPullQueue(VecDeque<QueuedPushPull>);
 
 impl PushPullQueue {
-    /// Serves a push/pull, or queues it. If the queue is full, the state machine answers that it is busy.
+    /// Serves a push/pull, or queues it. If the queue is full, the state machine answers that it is
+    /// busy.
     pub(crate) fn push(&mut self, asking: QueuedPushPull, machine: &mut Membership, now: Instant) {
         // Abandoned requests must not use memory or a place in the queue.
         self.0.retain(|asking| !asking.started.is_closed());

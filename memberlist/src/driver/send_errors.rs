@@ -1,7 +1,8 @@
 //! Decides which errors of packets need a warning.
 //!
-//! Dials fail for a moment in each restart: the leave message may still be on its way, and a transport repeats the error
-//! until its backoff ends. So a failed dial is logged only if the same member keeps failing, and has not left.
+//! Dials fail for a moment in each restart: the leave message may still be on its way, and a
+//! transport repeats the error until its backoff ends. So a failed dial is logged only if the same
+//! member keeps failing, and has not left.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;

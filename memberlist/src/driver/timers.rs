@@ -1,10 +1,11 @@
 //! Handles the timers of the state machine, after the packets that have already arrived.
 //!
-//! After a pause of the process, answers may wait in a socket's buffer. If the timers ran first, this node would suspect
-//! members that have answered. A socket returns its packets only after the runtime has checked it.
+//! After a pause of the process, answers may wait in a socket's buffer. If the timers ran first,
+//! this node would suspect members that have answered. A socket returns its packets only after the
+//! runtime has checked it.
 //!
-//! An answer is still missed if another task or thread must pass it on first, as with TCP and QUIC. The state machine's
-//! contact checks and its verification of deaths limit the effect.
+//! An answer is still missed if another task or thread must pass it on first, as with TCP and QUIC.
+//! The state machine's contact checks and its verification of deaths limit the effect.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -20,10 +21,11 @@ use super::packets::receive;
 const CATCH_UP_TURNS: usize = 64;
 /// The age at which the runtime's check of its sockets is outdated.
 const STALE_SOCKETS: Duration = Duration::from_millis(10);
-/// The maximum number of checks before due timers. On an overloaded runtime, each check is outdated when this task resumes.
+/// The maximum number of checks before due timers. On an overloaded runtime, each check is outdated
+/// when this task resumes.
 const MAX_SOCKET_CHECKS: usize = 2;
-/// If timers are at least this late, this process may have missed answers. The delay is recorded and reported to the
-/// state machine.
+/// If timers are at least this late, this process may have missed answers. The delay is recorded
+/// and reported to the state machine.
 const STALLED: Duration = Duration::from_millis(100);
 
 impl Driver {
@@ -51,8 +53,8 @@ impl Driver {
         }
     }
 
-    /// Handles the packets that have already arrived. Without `unconstrained`, tokio's task budget would stop the reading
-    /// after 128 packets.
+    /// Handles the packets that have already arrived. Without `unconstrained`, tokio's task budget
+    /// would stop the reading after 128 packets.
     async fn catch_up(&mut self) {
         for _ in 0..CATCH_UP_TURNS {
             let machine = &mut self.machine;
@@ -69,7 +71,8 @@ impl Driver {
 
 /// Lets the runtime check its sockets, which it does before it resumes a task that has yielded.
 ///
-/// Another task can block the thread between the check and the resumption. The check is then repeated.
+/// Another task can block the thread between the check and the resumption. The check is then
+/// repeated.
 async fn check_sockets() {
     for _ in 0..MAX_SOCKET_CHECKS {
         let began = now();

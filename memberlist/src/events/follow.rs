@@ -1,7 +1,8 @@
-//! Followers of the published view: readers that need the latest record and state of each member, and not each event.
+//! Followers of the published view: readers that need the latest record and state of each member,
+//! and not each event.
 //!
-//! A follower has no queue. The node's task only marks the names that have changed, and the follower reads their current
-//! values. So a slow follower misses nothing, and uses bounded memory.
+//! A follower has no queue. The node's task only marks the names that have changed, and the
+//! follower reads their current values. So a slow follower misses nothing, and uses bounded memory.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -36,9 +37,11 @@ impl Hub {
 }
 
 impl Follower {
-    /// Returns the names that may have changed since the last call, in order, or `None` after shutdown.
+    /// Returns the names that may have changed since the last call, in order, or `None` after
+    /// shutdown.
     ///
-    /// The first call returns all members at once. `known` are the names that the caller has stored.
+    /// The first call returns all members at once. `known` are the names that the caller has
+    /// stored.
     pub(crate) fn poll_changed<'a>(
         &self,
         cx: &Context<'_>,

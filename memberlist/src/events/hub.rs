@@ -1,12 +1,12 @@
 //! Publishes events to the view and to subscribers.
 //!
-//! The node's task applies each event to the *view*, the published list of members. Under the same lock, it adds the
-//! event to every subscriber's queue. So the events after a snapshot always continue from this snapshot. The lock is
-//! never held across a callback or an await.
+//! The node's task applies each event to the *view*, the published list of members. Under the same
+//! lock, it adds the event to every subscriber's queue. So the events after a snapshot always
+//! continue from this snapshot. The lock is never held across a callback or an await.
 //!
-//! Most calls hold the lock for the events of one turn, and a merge has at most 256 records in a turn. The other
-//! long hold is for the list of all members. The first reader
-//! after a change copies this list (two shared pointers per member), and the node's task waits in the meantime. Further
+//! Most calls hold the lock for the events of one turn, and a merge has at most 256 records in a
+//! turn. The other long hold is for the list of all members. The first reader after a change copies
+//! this list (two shared pointers per member), and the node's task waits in the meantime. Further
 //! readers share the copy.
 
 use std::net::SocketAddr;
@@ -103,8 +103,9 @@ impl Hub {
         left_seeds.note_lookup(seed, group, addrs, view.unsorted());
     }
 
-    /// Applies the events of one turn of the state machine under one lock, and queues those for subscribers. So no reader
-    /// sees a part of a change, such as a live member whose state is already gone.
+    /// Applies the events of one turn of the state machine under one lock, and queues those for
+    /// subscribers. So no reader sees a part of a change, such as a live member whose state is
+    /// already gone.
     pub(crate) fn apply(&self, own: &NodeId, events: &[MembershipEvent]) {
         let mut state = lock(&self.state);
         for event in events {
@@ -164,7 +165,8 @@ impl Hub {
 }
 
 impl HubState {
-    /// Applies an event to the view, and queues the notification. Returns whether all queues had room.
+    /// Applies an event to the view, and queues the notification. Returns whether all queues had
+    /// room.
     fn publish(&mut self, notice: &Notice, drops: &Counters) -> bool {
         if let Notice::Event(event) = notice {
             if let Some(name) = self.view.apply(event) {

@@ -10,18 +10,22 @@ use super::member_values::{MemberValues, ValueChange};
 use super::member_watch::looks_the_same;
 use crate::events::follow::Follower;
 
-/// A change of the set of members that pass a filter: see [`Memberlist::member_changes`](crate::Memberlist::member_changes).
+/// A change of the set of members that pass a filter: see
+/// [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 #[derive(Clone, PartialEq, Debug)]
 pub enum MemberChange {
     /// The member is new in the set. It has joined, has restarted, or passes the filter now.
     Insert(Member),
-    /// A member of the set has another address, meta or versions, or has changed between alive and suspect.
+    /// A member of the set has another address, meta or versions, or has changed between alive and
+    /// suspect.
     Update(Member),
-    /// The member is gone, has restarted, or no longer passes the filter. The record is the one that was reported last.
+    /// The member is gone, has restarted, or no longer passes the filter. The record is the one
+    /// that was reported last.
     Remove(Member),
 }
 
-/// The changes of the members that pass a filter: see [`Memberlist::member_changes`](crate::Memberlist::member_changes).
+/// The changes of the members that pass a filter: see
+/// [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 ///
 /// It is also a [`Stream`] of these changes.
 #[derive(Debug)]

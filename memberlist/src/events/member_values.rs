@@ -17,7 +17,8 @@ use crate::events::follow::{Current, Follower};
 type Run = Option<Option<RunId>>;
 type Derive<V> = Box<dyn FnMut(&Member, &MemberState) -> Option<V> + Send>;
 
-/// A change of a member's value: see [`Memberlist::member_values`](crate::Memberlist::member_values).
+/// A change of a member's value: see
+/// [`Memberlist::member_values`](crate::Memberlist::member_values).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ValueChange<V> {
     /// The member has a value now. It has joined, has restarted, or had no value before.
@@ -28,7 +29,8 @@ pub enum ValueChange<V> {
     Remove(NodeId, V),
 }
 
-/// The changes of the members' values: see [`Memberlist::member_values`](crate::Memberlist::member_values).
+/// The changes of the members' values: see
+/// [`Memberlist::member_values`](crate::Memberlist::member_values).
 ///
 /// It is also a [`Stream`] of these changes.
 pub struct MemberValues<V> {

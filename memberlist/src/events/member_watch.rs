@@ -10,7 +10,8 @@ use memberlist_protocol::Member;
 use crate::events::follow::{Current, Follower};
 use crate::events::hub::Hub;
 
-/// The current live members, and each change of them: see [`Memberlist::watch_members`](crate::Memberlist::watch_members).
+/// The current live members, and each change of them: see
+/// [`Memberlist::watch_members`](crate::Memberlist::watch_members).
 ///
 /// It is also a [`Stream`] of these lists.
 #[derive(Debug)]
@@ -31,8 +32,8 @@ impl MemberWatch {
         self.hub.live_members()
     }
 
-    /// Waits until a member joins, goes, or changes its state, address, meta or steady mark. Then returns the live
-    /// members, or `None` after shutdown.
+    /// Waits until a member joins, goes, or changes its state, address, meta or steady mark. Then
+    /// returns the live members, or `None` after shutdown.
     ///
     /// The first call returns at once. Changes between two calls are combined into one.
     pub async fn changed(&mut self) -> Option<Vec<Member>> {
@@ -49,7 +50,8 @@ impl Stream for MemberWatch {
             let Some(marked) = ready!(self.follower.poll_changed(cx, known)) else {
                 return Poll::Ready(None);
             };
-            // Each write of member state marks a name, so the whole list is read only if a record differs.
+            // Each write of member state marks a name, so the whole list is read only if a record
+            // differs.
             let is_outdated = |last: &Vec<Member>| marked.iter().any(|it| has_changed(last, it));
             if self.last.as_ref().is_none_or(is_outdated) {
                 let members = self.hub.live_members();

@@ -1,7 +1,7 @@
 //! The owners of a key, by rendezvous hashing.
 //!
-//! Nodes of several releases must compute the same owners. So the weights, the order of equal weights, and the choice of
-//! omitted members must never change.
+//! Nodes of several releases must compute the same owners. So the weights, the order of equal
+//! weights, and the choice of omitted members must never change.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,13 +15,16 @@ use siphasher::sip::SipHasher13;
 
 use super::hub::Hub;
 
-/// An immutable snapshot of the members that can own keys: see [`Memberlist::placement`](crate::Memberlist::placement).
+/// An immutable snapshot of the members that can own keys: see
+/// [`Memberlist::placement`](crate::Memberlist::placement).
 ///
-/// The *candidates* are the live members with a flag, including suspects. The snapshot omits candidates that are not
-/// [steady](Member::is_steady), so that their keys stop moving. It omits at most a third of the candidates, rounded
-/// down, because a bad network marks healthy members too. If more are not steady, it omits those with the lowest names.
+/// The *candidates* are the live members with a flag, including suspects. The snapshot omits
+/// candidates that are not [steady](Member::is_steady), so that their keys stop moving. It omits at
+/// most a third of the candidates, rounded down, because a bad network marks healthy members too.
+/// If more are not steady, it omits those with the lowest names.
 ///
-/// Nodes with the same candidates compute the same owners, on all platforms and in all releases. Clones are cheap.
+/// Nodes with the same candidates compute the same owners, on all platforms and in all releases.
+/// Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Placement {
     members: Arc<[Member]>,
@@ -44,20 +47,24 @@ impl Placement {
         &self.members
     }
 
-    /// Returns the first `n` owners of a key, or all members if there are fewer. No member is repeated.
+    /// Returns the first `n` owners of a key, or all members if there are fewer. No member is
+    /// repeated.
     ///
-    /// Each key has its own order of the members. If a member joins or goes, the other members keep their order. While
-    /// all candidates are steady, the first owner is that of [`owner_of`](crate::Memberlist::owner_of).
+    /// Each key has its own order of the members. If a member joins or goes, the other members keep
+    /// their order. While all candidates are steady, the first owner is that of
+    /// [`owner_of`](crate::Memberlist::owner_of).
     ///
     /// Each call computes one hash for each member.
     pub fn owners(&self, key: impl AsRef<[u8]>, n: usize) -> Vec<Member> {
         self.ranked(key.as_ref(), n).cloned().collect()
     }
 
-    /// Returns `n` owners like [`owners`](Self::owners), but takes each [zone](Member::zone) once before it repeats one.
+    /// Returns `n` owners like [`owners`](Self::owners), but takes each [zone](Member::zone) once
+    /// before it repeats one.
     ///
-    /// Members without a zone count as one zone. The first owner is the same as that of `owners`. Zones get equal
-    /// numbers of replicas if `n` is a multiple of their number, so the members of a small zone then own more keys.
+    /// Members without a zone count as one zone. The first owner is the same as that of `owners`.
+    /// Zones get equal numbers of replicas if `n` is a multiple of their number, so the members of
+    /// a small zone then own more keys.
     pub fn owners_across_zones(&self, key: impl AsRef<[u8]>, n: usize) -> Vec<Member> {
         let mut taken = BTreeMap::<Option<&str>, usize>::new();
         let mut rounds = Vec::with_capacity(self.members.len());
@@ -71,7 +78,8 @@ impl Placement {
         rounds.into_iter().take(n).map(|(_, member)| member.clone()).collect()
     }
 
-    /// Returns the `n` members with the highest weights. Among equal weights, the lowest name is first.
+    /// Returns the `n` members with the highest weights. Among equal weights, the lowest name is
+    /// first.
     fn ranked(&self, key: &[u8], n: usize) -> impl Iterator<Item = &Member> {
         let weights = self.members.iter().map(|member| Reverse(weight(member.id(), key)));
         let mut ranks: Vec<_> = weights.zip(0_usize..).collect();
@@ -113,7 +121,8 @@ pub(super) fn is_candidate(member: &Member, state: &MemberState, flag: &str) -> 
     member.state.is_live() && state.contains_key(flag)
 }
 
-/// Returns the claim of a member to a key. It must never change, since several releases can share a cluster.
+/// Returns the claim of a member to a key. It must never change, since several releases can share a
+/// cluster.
 pub(crate) fn weight(member: &NodeId, key: &[u8]) -> u64 {
     let mut hasher = SipHasher13::new();
     hasher.write(&[member.len() as u8]);

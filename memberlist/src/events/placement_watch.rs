@@ -1,4 +1,5 @@
-//! The watch of a placement. It follows the candidates, and yields a snapshot when they have stopped changing.
+//! The watch of a placement. It follows the candidates, and yields a snapshot when they have
+//! stopped changing.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -14,7 +15,8 @@ use super::placement::{Placement, is_candidate};
 
 /// A burst ends after this time without a change.
 const QUIET_TIME: Duration = Duration::from_secs(1);
-/// A burst also ends this long after its first change, so that constant churn cannot starve the reader.
+/// A burst also ends this long after its first change, so that constant churn cannot starve the
+/// reader.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// The current [`Placement`], and then each new one: see
@@ -45,7 +47,8 @@ impl PlacementWatch {
 
     /// Waits for the next snapshot. Returns `None` after shutdown.
     ///
-    /// The delay of a change begins when this method finds the change. If the future is dropped, no change is lost.
+    /// The delay of a change begins when this method finds the change. If the future is dropped, no
+    /// change is lost.
     pub async fn next(&mut self) -> Option<Placement> {
         StreamExt::next(self).await
     }

@@ -1,4 +1,5 @@
-//! The queue of one subscriber. If it is full, a new snapshot with the number of missed events replaces its events.
+//! The queue of one subscriber. If it is full, a new snapshot with the number of missed events
+//! replaces its events.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -23,8 +24,8 @@ const KEPT_NOTICES: usize = 8;
 pub(crate) struct Capacity {
     /// The number of events. If there are more, a snapshot replaces them.
     pub(crate) events: usize,
-    /// The limits of other notifications, which no snapshot can replace. Those that arrive while the queue is full are
-    /// dropped and counted. `None` if the subscriber does not receive them.
+    /// The limits of other notifications, which no snapshot can replace. Those that arrive while
+    /// the queue is full are dropped and counted. `None` if the subscriber does not receive them.
     pub(crate) others: Option<OtherLimits>,
 }
 
@@ -65,7 +66,8 @@ pub(super) struct QueueState {
 
 /// The result of queueing a notification for one subscriber.
 pub(super) enum Pushed {
-    /// The notification is queued, a snapshot will replace it, or the subscriber does not receive its kind.
+    /// The notification is queued, a snapshot will replace it, or the subscriber does not receive
+    /// its kind.
     Taken,
     /// The queue was full.
     Dropped,
@@ -101,13 +103,14 @@ impl Queue {
 }
 
 impl QueueState {
-    /// Queues an event. If the queue is full, a snapshot replaces all queued events. If a snapshot is due, the event is
-    /// not queued, since the snapshot contains its effect.
+    /// Queues an event. If the queue is full, a snapshot replaces all queued events. If a snapshot
+    /// is due, the event is not queued, since the snapshot contains its effect.
     fn push_event(&mut self, event: &Notice, capacity: usize) {
         if self.needs_snapshot && self.missed > 0 {
             self.missed += 1;
         } else if self.events >= capacity {
-            // A subscriber that has not requested its first snapshot has missed nothing: it gets a newer one.
+            // A subscriber that has not requested its first snapshot has missed nothing: it gets a
+            // newer one.
             if self.first.take().is_none() {
                 self.missed += self.events as u64 + 1;
             }

@@ -1,4 +1,5 @@
-//! The watch of member state. It has no queue, but compares the current maps with those that it has reported.
+//! The watch of member state. It has no queue, but compares the current maps with those that it has
+//! reported.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -22,7 +23,8 @@ pub struct StateChange {
     pub value: Option<Bytes>,
 }
 
-/// A snapshot of member state, and then its changes: see [`Memberlist::watch_state`](crate::Memberlist::watch_state).
+/// A snapshot of member state, and then its changes: see
+/// [`Memberlist::watch_state`](crate::Memberlist::watch_state).
 ///
 /// It is also a [`Stream`] of these lists.
 #[derive(Debug)]

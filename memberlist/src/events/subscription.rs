@@ -50,8 +50,8 @@ impl NoticeStream {
         self.snapshot()
     }
 
-    /// Returns a snapshot, if one is due, and drops the queued events. They are older than the snapshot, because the
-    /// view and the queues change under one lock.
+    /// Returns a snapshot, if one is due, and drops the queued events. They are older than the
+    /// snapshot, because the view and the queues change under one lock.
     fn snapshot(&self) -> Option<Notice> {
         let mut hub = lock(&self.hub.state);
         let mut state = lock(&self.queue.state);

@@ -1,7 +1,7 @@
 //! Accepts the streams that peers open, within the limits of this node.
 //!
-//! In a join burst, a seed serves a limited number of streams at a time, and asks the other peers to retry. The treatment of a
-//! new stream depends on the number of open ones:
+//! In a join burst, a seed serves a limited number of streams at a time, and asks the other peers
+//! to retry. The treatment of a new stream depends on the number of open ones:
 //!
 //! | streams | treatment |
 //! |---|---|
@@ -9,16 +9,18 @@
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!
-//! Multiplexed streams have a limit of their own, and so have streams with one message or request. So neither takes
-//! streams from the protocol. For a push/pull, the state machine chooses the retry delay, and the
-//! members that the `busy` answer names.
+//! Multiplexed streams have a limit of their own, and so have streams with one message or request.
+//! So neither takes streams from the protocol. For a push/pull, the state machine chooses the retry
+//! delay, and the members that the `busy` answer names.
 //!
-//! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`, and then gets `busy`. Go nodes
-//! cannot read this answer. So their push/pulls wait for up to a third of `stream_timeout`, and then get an error. That
-//! leaves most of the 10 s that a Go node allows for the exchange. The Go node's application decides whether to retry.
+//! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`,
+//! and then gets `busy`. Go nodes cannot read this answer. So their push/pulls wait for up to a
+//! third of `stream_timeout`, and then get an error. That leaves most of the 10 s that a Go node
+//! allows for the exchange. The Go node's application decides whether to retry.
 //!
-//! Joins that got a `busy` answer count in `Stats::joins_deferred`. Other rejected push/pulls, also those of Go nodes, count as
-//! `DropReason::TooManyPushPulls`. All other rejected requests, and those above 72 KiB, count in `Drops::streams`.
+//! Joins that got a `busy` answer count in `Stats::joins_deferred`. Other rejected push/pulls, also
+//! those of Go nodes, count as `DropReason::TooManyPushPulls`. All other rejected requests, and
+//! those above 72 KiB, count in `Drops::streams`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,15 +51,16 @@ use crate::stream::error::ChannelError;
 use crate::stream::open::peer_of;
 use crate::stream::refused::{self, RETRY_AFTER};
 
-/// The number of streams above the limit that get a busy answer at the same time, for each stream that may be served.
+/// The number of streams above the limit that get a busy answer at the same time, for each stream
+/// that may be served.
 const BUSY_PER_SERVED: usize = 2;
-/// The maximum number of bytes that are read from a stream above the limit. One encrypted frame fits, which shows the
-/// format and the key for the busy answer.
+/// The maximum number of bytes that are read from a stream above the limit. One encrypted frame
+/// fits, which shows the format and the key for the busy answer.
 const MAX_BUSY_REQUEST_BYTES: usize = 72 * 1024;
 /// The maximum time for reading the request on a stream above the limit.
 const MAX_BUSY_REQUEST_TIME: Duration = Duration::from_secs(2);
-/// How long an accepted stream waits until another one ends, before it is closed without an answer. In a join burst,
-/// streams may arrive faster than busy answers are sent.
+/// How long an accepted stream waits until another one ends, before it is closed without an answer.
+/// In a join burst, streams may arrive faster than busy answers are sent.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 
 /// How this node treats an accepted stream.
@@ -65,8 +68,8 @@ const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 enum Treatment {
     /// The request is read and answered.
     Serve,
-    /// Too many streams are being served. Only a short request is read. A ping is still answered. Other peers are
-    /// usually asked to retry.
+    /// Too many streams are being served. Only a short request is read. A ping is still answered.
+    /// Other peers are usually asked to retry.
     AnswerBusy,
 }
 
@@ -122,8 +125,8 @@ impl Opening {
         }
     }
 
-    /// Returns whether the peer may have sent more than this node has read. A message follows its head at once, and
-    /// calls follow the opening of a multiplexed stream.
+    /// Returns whether the peer may have sent more than this node has read. A message follows its
+    /// head at once, and calls follow the opening of a multiplexed stream.
     fn has_more(&self) -> bool {
         matches!(
             self,
@@ -279,7 +282,8 @@ async fn read_opening(
     let mut channel = Channel::accepted(stream, context);
     let received = match treatment {
         Treatment::Serve => channel.receive_fresh().await,
-        // `receive` extends its time limit while bytes arrive. Here, one limit applies to the whole request.
+        // `receive` extends its time limit while bytes arrive. Here, one limit applies to the whole
+        // request.
         Treatment::AnswerBusy => timeout(max_time, channel.receive())
             .await
             .unwrap_or(Err(ChannelError::Stalled(max_time))),
@@ -310,7 +314,8 @@ async fn finish(
         // `serve` has handled a wrong label or key in the opening, and may have sent the reason.
         Err(ChannelError::Layer(_)) => channel.finish_refused().await,
         Err(ChannelError::RemovedKey) => {
-            // A member repeats its request under the new key. A host without that key cannot begin another stream.
+            // A member repeats its request under the new key. A host without that key cannot begin
+            // another stream.
             answer_busy(channel, &shared.context).await?;
             channel.finish_refused().await
         }
@@ -326,8 +331,8 @@ async fn finish(
 
 /// Asks a peer to retry.
 ///
-/// This node has not checked for which node the request is meant. The peer may belong to another cluster. So the answer
-/// names no members that the peer could ask instead.
+/// This node has not checked for which node the request is meant. The peer may belong to another
+/// cluster. So the answer names no members that the peer could ask instead.
 async fn answer_busy(channel: &mut Channel, context: &StreamContext) -> Result<(), ChannelError> {
     context.drops.streams.add_one();
     let busy = Busy { retry_after: RETRY_AFTER, others: Vec::new() };
@@ -338,7 +343,8 @@ async fn answer_busy(channel: &mut Channel, context: &StreamContext) -> Result<(
     }
 }
 
-/// Explains to a peer why its label or encryption was rejected, without revealing the right label or key.
+/// Explains to a peer why its label or encryption was rejected, without revealing the right label
+/// or key.
 ///
 /// The peer's users read the text. So the words "the peer" in it mean this node.
 async fn explain_rejection(
@@ -358,8 +364,9 @@ async fn explain_rejection(
         LayerError::Label(_) if !context.layers.sealing.seals_outgoing() => {
             "the peer expects another label"
         }
-        // Other errors get no answer, and neither does a wrong label if this node encrypts. The peer then reports
-        // that the stream was closed without an answer, and names another label or key as a possible cause.
+        // Other errors get no answer, and neither does a wrong label if this node encrypts. The
+        // peer then reports that the stream was closed without an answer, and names another label
+        // or key as a possible cause.
         _ => return Ok(()),
     };
     channel.refuse_in_plaintext(text).await

@@ -1,5 +1,5 @@
-//! What reliable messages and requests have in common. Both are *calls*: a payload for a member's application, and a
-//! response.
+//! What reliable messages and requests have in common. Both are *calls*: a payload for a member's
+//! application, and a response.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -67,7 +67,8 @@ pub(super) struct Response {
 /// The reason why one attempt of a call has no response.
 #[derive(Clone, Debug)]
 pub(super) enum Failure {
-    /// The member is at a limit, and has not accepted the call. Another attempt may follow after this delay.
+    /// The member is at a limit, and has not accepted the call. Another attempt may follow after
+    /// this delay.
     Busy(Duration),
     /// The member does not support this form of the call.
     Unsupported,
@@ -96,7 +97,8 @@ impl Failure {
         }
     }
 
-    /// Classifies an error as [`of`](Self::of) does, after the stream has carried a request of the application.
+    /// Classifies an error as [`of`](Self::of) does, after the stream has carried a request of the
+    /// application.
     ///
     /// An answer that this node cannot read does not show that the member has rejected the request.
     pub(super) fn after_sending(error: ChannelError, topic: u16, peer: &Peer) -> Self {

@@ -1,7 +1,9 @@
-//! Idle streams, which show that the peer's process has exited. The state machine decides what follows from their end.
+//! Idle streams, which show that the peer's process has exited. The state machine decides what
+//! follows from their end.
 //!
-//! A stream begins with a request and its response. After that, it carries single bytes: keepalives, and a
-//! goodbye before it is closed on purpose. Each stream has a task of its own, which needs little memory.
+//! A stream begins with a request and its response. After that, it carries single bytes:
+//! keepalives, and a goodbye before it is closed on purpose. Each stream has a task of its own,
+//! which needs little memory.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,9 +26,11 @@ use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::{DONE, destination};
 
-/// The time between two keepalives of the opener. Many proxies close a connection after 30 s without data.
+/// The time between two keepalives of the opener. Many proxies close a connection after 30 s
+/// without data.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
-/// The time without a keepalive after which the opener's host counts as lost. Release 0.1.1 sends one each minute.
+/// The time without a keepalive after which the opener's host counts as lost. Release 0.1.1 sends
+/// one each minute.
 const MAX_SILENCE: Duration = Duration::from_secs(130);
 const KEEPALIVE: u8 = 0;
 const GOODBYE: u8 = 1;
@@ -62,7 +66,8 @@ impl IdleStreams {
     }
 }
 
-/// Keeps the idle stream of another member, in a task of its own. So the stream does not count as served.
+/// Keeps the idle stream of another member, in a task of its own. So the stream does not count as
+/// served.
 pub(super) async fn accept(
     transport: &dyn DynTransport,
     mut channel: Channel,
@@ -102,7 +107,8 @@ pub(super) async fn accept(
     lock(&shared.idle_streams.tasks).spawn(task.boxed());
 }
 
-/// Opens an idle stream to a peer, and waits for its end. When the sender of `stop` is dropped, it closes the stream with a goodbye.
+/// Opens an idle stream to a peer, and waits for its end. When the sender of `stop` is dropped, it
+/// closes the stream with a goodbye.
 pub(crate) async fn open(
     transport: &dyn DynTransport,
     context: &StreamContext,
@@ -122,7 +128,8 @@ pub(crate) async fn open(
         let idle = transport.make_idle(channel.into_stream(), Some(&destination(&peer))).await;
         idle.map(Some).map_err(|error| ChannelError::Io(error).into_exchange_error(peer))
     };
-    // The exchange needs much more memory than the idle stream. The box frees it before the long wait.
+    // The exchange needs much more memory than the idle stream. The box frees it before the long
+    // wait.
     let Some(stream) = Box::pin(opening).await? else {
         return Ok(StreamResponse::Ended(StreamEnd::Goodbye));
     };

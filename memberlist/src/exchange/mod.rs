@@ -1,12 +1,14 @@
-//! The exchanges over streams: one module for each kind, and the two matches that choose among them.
+//! The exchanges over streams: one module for each kind, and the two matches that choose among
+//! them.
 //!
-//! An exchange of the protocol, such as a push/pull, has a stream and a task of its own. So neither a large state nor a
-//! slow peer delays the node. The application's reliable messages and requests share one stream to each member: see
-//! [`call`] and [`multiplex`].
+//! An exchange of the protocol, such as a push/pull, has a stream and a task of its own. So neither
+//! a large state nor a slow peer delays the node. The application's reliable messages and requests
+//! share one stream to each member: see [`call`] and [`multiplex`].
 //!
-//! [`start`] runs the exchanges that the state machine requests. [`Server::answer`] serves those that peers start, within
-//! the limits of [`accept`]. Three [`topics`] do not reach that match: `accept` takes idle and multiplexed streams, and
-//! `stream::channel` handles challenges. `docs/ARCHITECTURE.md` shows how to add a kind.
+//! [`start`] runs the exchanges that the state machine requests. [`Server::answer`] serves those
+//! that peers start, within the limits of [`accept`]. Three [`topics`] do not reach that match:
+//! `accept` takes idle and multiplexed streams, and `stream::channel` handles challenges.
+//! `docs/ARCHITECTURE.md` shows how to add a kind.
 
 pub(crate) mod accept;
 pub(crate) mod app_state;
@@ -44,7 +46,8 @@ use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::refused::UNKNOWN_TOPIC;
 
-/// Runs an exchange that the state machine has requested. `records` is this node's state, for a push/pull.
+/// Runs an exchange that the state machine has requested. `records` is this node's state, for a
+/// push/pull.
 pub(crate) async fn start(
     transport: &dyn DynTransport,
     shared: &Shared,
@@ -81,7 +84,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Creates a server for this number of multiplexed streams, and as many streams with one call each.
+    /// Creates a server for this number of multiplexed streams, and as many streams with one call
+    /// each.
     pub(crate) fn new(shared: Arc<Shared>, inbox: Inbox, max_streams: usize) -> Self {
         let calls = CallServer::new(Arc::clone(&shared), inbox.clone(), max_streams);
         Self { shared, inbox, slots: MessageSlots::new(max_streams), calls }
@@ -89,7 +93,8 @@ impl Server {
 
     /// Answers the first message of a stream. Returns the reason if the peer was rejected.
     ///
-    /// The caller counts the reason. If the content was malformed, it also sends the error to the peer.
+    /// The caller counts the reason. If the content was malformed, it also sends the error to the
+    /// peer.
     async fn answer(
         &self,
         transport: &dyn DynTransport,

@@ -2,7 +2,8 @@
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Limits the streams with messages. They can wait for a slow application, so they do not use the protocol's streams.
+/// Limits the streams with messages. They can wait for a slow application, so they do not use the
+/// protocol's streams.
 pub(crate) struct MessageSlots {
     free: Semaphore,
     total: usize,

@@ -1,6 +1,7 @@
 //! Limits the calls that are on their way to one member. Further calls wait at the sender.
 //!
-//! So a slow application at the member holds up its senders, and does not use all of the member's streams and memory.
+//! So a slow application at the member holds up its senders, and does not use all of the member's
+//! streams and memory.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -16,10 +17,12 @@ use tokio::time::{Instant, sleep_until};
 pub(super) const SMALL_TURNS: usize = 1024;
 /// A small message takes one turn for each part of this size in bytes.
 const TURN_BYTES: usize = 4 * 1024;
-/// The number of other calls on their way to one member. It is half of the streams that a QUIC connection allows by default.
+/// The number of other calls on their way to one member. It is half of the streams that a QUIC
+/// connection allows by default.
 pub(super) const LARGE_TURNS: usize = 32;
 
-/// The cost of a call. Small and large calls wait separately, so that large ones delay no small one.
+/// The cost of a call. Small and large calls wait separately, so that large ones delay no small
+/// one.
 #[derive(Clone, Copy)]
 pub(super) enum Cost {
     /// A message of at most 64 KiB on a multiplexed stream.
@@ -86,7 +89,8 @@ impl Turn {
     }
 }
 
-/// The turns for all members. A queue exists for as long as a call waits in it or has one of its turns.
+/// The turns for all members. A queue exists for as long as a call waits in it or has one of its
+/// turns.
 #[derive(Default)]
 pub(crate) struct Turns(Mutex<HashMap<Peer, Queues>>);
 
@@ -102,7 +106,8 @@ impl Turns {
         Turn { queue, _permit: permit, retrying: None }
     }
 
-    /// Starts all waiting calls to a peer that does not answer. Otherwise their timeouts would add up.
+    /// Starts all waiting calls to a peer that does not answer. Otherwise their timeouts would add
+    /// up.
     pub(super) fn release(&self, peer: &Peer) {
         let Some(Queues { small, large }) = lock(&self.0).remove(peer) else { return };
         for queue in [small, large].iter().filter_map(Weak::upgrade) {

@@ -8,8 +8,8 @@ const TUNING: &str = include_str!("tuning.md");
 
 const NOWHERE: [String; 0] = [];
 
-/// Returns the fields of a struct with their values, from its `Debug` output. Values of several lines are
-/// incomplete.
+/// Returns the fields of a struct with their values, from its `Debug` output. Values of several
+/// lines are incomplete.
 fn fields(shown: &impl Debug) -> Vec<(String, String)> {
     let shown = format!("{shown:#?}");
     let own =

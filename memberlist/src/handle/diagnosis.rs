@@ -1,6 +1,7 @@
 //! The methods that report on a node and its members.
 //!
-//! For the state machine, a lockout looks like a cut route. So `explain` and `health` add keys and certificates to its findings.
+//! For the state machine, a lockout looks like a cut route. So `explain` and `health` add keys and
+//! certificates to its findings.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,8 +18,8 @@ use crate::metrics::sample::Drops;
 impl<T: Transport> Memberlist<T> {
     /// Explains the [`health_score`](Self::health_score) of this node.
     ///
-    /// The report contains the causes of changes, stalls of this process, whether packets arrive at all, and why this
-    /// node cannot join its seeds.
+    /// The report contains the causes of changes, stalls of this process, whether packets arrive at
+    /// all, and why this node cannot join its seeds.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -59,8 +60,8 @@ impl<T: Transport> Memberlist<T> {
     /// - the members that suspect it, and when the suspicion expires;
     /// - conclusions, such as a route that works in one direction only.
     ///
-    /// The [`Display`](std::fmt::Display) of the explanation is a string for operators. Returns `None` if this node has
-    /// no record of a member with this name.
+    /// The [`Display`](std::fmt::Display) of the explanation is a string for operators. Returns
+    /// `None` if this node has no record of a member with this name.
     ///
     /// ```no_run
     /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
@@ -114,7 +115,8 @@ impl<T: Transport> Memberlist<T> {
         }
     }
 
-    /// Returns the last round-trip time of each known member that has answered a direct ping of this node.
+    /// Returns the last round-trip time of each known member that has answered a direct ping of
+    /// this node.
     ///
     /// [`explain`](Self::explain) has the same value for one member.
     ///
@@ -162,7 +164,8 @@ impl<T: Transport> Memberlist<T> {
 
 /// Returns the health of the state machine, and whether a lockout counts against this node.
 ///
-/// It counts against the smaller side, so that one outdated member does not make all others unhealthy.
+/// It counts against the smaller side, so that one outdated member does not make all others
+/// unhealthy.
 fn health_and_side(machine: &mut Membership, max_others: usize, now: Instant) -> (Health, bool) {
     let health = machine.health(now);
     let count = |state| {

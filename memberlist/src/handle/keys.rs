@@ -16,19 +16,20 @@ use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
 
-/// The keys of a cluster, managed from one member: see [`Memberlist::keys`](crate::Memberlist::keys).
+/// The keys of a cluster, managed from one member: see
+/// [`Memberlist::keys`](crate::Memberlist::keys).
 ///
-/// To replace a key, call [`rotate`](Self::rotate). For single steps, call [`install`](Self::install),
-/// [`activate`](Self::activate), and [`remove`](Self::remove) for the old key. All of them can be repeated
-/// safely, and called on any member. If two members rotate to different keys at the same time, they may get
-/// [`KeysError::Unsettled`].
+/// To replace a key, call [`rotate`](Self::rotate). For single steps, call
+/// [`install`](Self::install), [`activate`](Self::activate), and [`remove`](Self::remove) for the
+/// old key. All of them can be repeated safely, and called on any member. If two members rotate to
+/// different keys at the same time, they may get [`KeysError::Unsettled`].
 ///
-/// A live member that received all requests can always decrypt the messages of the others. This holds for any number of
-/// rotations, even if requests are repeated, delayed or abandoned. It may no longer hold after [`forced`](Self::forced)
-/// steps or changes by hand.
+/// A live member that received all requests can always decrypt the messages of the others. This
+/// holds for any number of rotations, even if requests are repeated, delayed or abandoned. It may
+/// no longer hold after [`forced`](Self::forced) steps or changes by hand.
 ///
-/// A new key is sent encrypted with the current key. If somebody else may know the current key, replace the keyring
-/// files by hand instead.
+/// A new key is sent encrypted with the current key. If somebody else may know the current key,
+/// replace the keyring files by hand instead.
 pub struct Keys<'m, T: Transport> {
     manager: KeyManager<'m>,
     transport: PhantomData<&'m T>,
@@ -61,21 +62,24 @@ impl<T: Transport> Memberlist<T> {
 }
 
 impl<T: Transport> Keys<'_, T> {
-    /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
-    /// from being cut off.
+    /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep
+    /// members from being cut off.
     ///
-    /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed) ones.
-    /// It removes no [join key](crate::Encryption::join_keys), so hosts with that key can still join.
+    /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed)
+    /// ones. It removes no [join key](crate::Encryption::join_keys), so hosts with that key can
+    /// still join.
     #[must_use]
     pub fn forced(mut self) -> Self {
         self.manager.forced = true;
         self
     }
 
-    /// Makes [`rotate`](Self::rotate) and [`rotate_to`](Self::rotate_to) keep the old keys for this time. Default: zero.
+    /// Makes [`rotate`](Self::rotate) and [`rotate_to`](Self::rotate_to) keep the old keys for this
+    /// time. Default: zero.
     ///
-    /// A member that has left, and returns within the grace period, gets the new key. The rotation returns after the
-    /// activation, and one of the members removes the old keys later. That removal is never forced.
+    /// A member that has left, and returns within the grace period, gets the new key. The rotation
+    /// returns after the activation, and one of the members removes the old keys later. That
+    /// removal is never forced.
     #[must_use]
     pub fn with_grace(mut self, grace: Duration) -> Self {
         self.manager.grace = grace;
@@ -140,23 +144,25 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Adds a key to the keyring of this node only.
     ///
-    /// This is for clusters with nodes of Go memberlist, whose keyrings cannot be changed over the network. Complete
-    /// each step on every node before the next step. Nodes never send such a key to each other.
+    /// This is for clusters with nodes of Go memberlist, whose keyrings cannot be changed over the
+    /// network. Complete each step on every node before the next step. Nodes never send such a key
+    /// to each other.
     ///
     /// # Errors
-    /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its file could not be
-    /// written.
+    /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its
+    /// file could not be written.
     pub async fn install_here(&self, key: SecretKey) -> Result<Vec<HeldKey>, KeyFailure> {
         self.manager.local.apply(&KeyRequest::Install(key), Origin::Operator).await
     }
 
-    /// Makes an installed key the primary key of this node only: see [`install_here`](Self::install_here).
+    /// Makes an installed key the primary key of this node only: see
+    /// [`install_here`](Self::install_here).
     ///
     /// Install the key on every node first.
     ///
     /// # Errors
-    /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and [`KeyFailure::NotSaved`] if the
-    /// keyring file could not be written.
+    /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and
+    /// [`KeyFailure::NotSaved`] if the keyring file could not be written.
     pub async fn activate_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
         self.manager
             .local
@@ -166,11 +172,12 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Removes a key from the keyring of this node only: see [`install_here`](Self::install_here).
     ///
-    /// Activate another key on every node first. Unlike [`remove`](Self::remove), this leaves no record of the removal.
+    /// Activate another key on every node first. Unlike [`remove`](Self::remove), this leaves no
+    /// record of the removal.
     ///
     /// # Errors
-    /// Returns [`KeyFailure::Refused`] for the primary key or a join key, and [`KeyFailure::NotSaved`] if the keyring file
-    /// could not be written.
+    /// Returns [`KeyFailure::Refused`] for the primary key or a join key, and
+    /// [`KeyFailure::NotSaved`] if the keyring file could not be written.
     pub async fn remove_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
         self.manager
             .reject_join_key(key)
@@ -178,27 +185,31 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.local.apply(&KeyRequest::Remove(key.to_bytes(), None), Origin::Operator).await
     }
 
-    /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved) them.
+    /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved)
+    /// them.
     pub async fn list(&self) -> KeyReport {
         boxed::list(&self.manager).await
     }
 
     /// Replaces all keys by a new one of the same size as the primary key.
     ///
-    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live member
-    /// uses the new key. The old keys are removed, except during a [grace period](Self::with_grace). A member that joins
-    /// during the rotation can keep them for longer.
+    /// Returns the fingerprint of the new key and the last answer of each member. After this call,
+    /// every live member uses the new key. The old keys are removed, except during a
+    /// [grace period](Self::with_grace). A member that joins during the rotation can keep them for
+    /// longer.
     ///
-    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
-    /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
+    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in
+    /// memory only. If it is restarted with its old key, the others reject it. The log and
+    /// [`KeyReport::unsaved`] name such members.
     ///
-    /// If an earlier rotation is unfinished, this call finishes it instead, and sets [`KeyReport::resumed`]. It never
-    /// ends with a key that a [given-up](Self::give_up) member may have.
+    /// If an earlier rotation is unfinished, this call finishes it instead, and sets
+    /// [`KeyReport::resumed`]. It never ends with a key that a [given-up](Self::give_up) member may
+    /// have.
     ///
     /// # Errors
-    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
-    /// failed members have blocked the rotation, a call on any member continues it. After
-    /// [`KeysError::Cancelled`], the next call makes another key.
+    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the
+    /// same key. If failed members have blocked the rotation, a call on any member continues it.
+    /// After [`KeysError::Cancelled`], the next call makes another key.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         boxed::rotate(&self.manager).await
     }
@@ -210,52 +221,60 @@ impl<T: Transport> Keys<'_, T> {
     /// 1. Install the key on every live member.
     /// 2. Activate the key when all members have it.
     /// 3. Retire the other keys when all members encrypt with the new one.
-    /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if that is
-    ///    zero. Messages that use the old keys arrive in this time.
+    /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if
+    ///    that is zero. Messages that use the old keys arrive in this time.
     /// 5. Remove the other keys.
     ///
     /// With a [grace period](Self::with_grace), the call returns after step 2.
     ///
-    /// Members may join and leave during the rotation. One that joins during step 5 drops the old keys a few seconds
-    /// later. A rotation that is stopped cuts off no
-    /// member. To continue it, call this method with the same key. If another rotation has retired keys, this
-    /// one waits for it first, for two probe intervals.
+    /// Members may join and leave during the rotation. One that joins during step 5 drops the old
+    /// keys a few seconds later. A rotation that is stopped cuts off no member. To continue it,
+    /// call this method with the same key. If another rotation has retired keys, this one waits for
+    /// it first, for two probe intervals.
     ///
     /// # Errors
-    /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the member and
-    ///   the reason. No step is taken that would cut the member off.
-    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then encrypt with the
-    ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
-    /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
-    ///   This is returned after at most one more interval.
-    /// - [`KeysError::Cancelled`] if a host is excluded meanwhile. That host may have `key`, so a retry fails too.
-    /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
+    /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the
+    ///   member and the reason. No step is taken that would cut the member off.
+    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then
+    ///   encrypt with the new key, and keep the old ones. A [`forced`](Self::forced) rotation
+    ///   removes them.
+    /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs
+    ///   another key. This is returned after at most one more interval.
+    /// - [`KeysError::Cancelled`] if a host is excluded meanwhile. That host may have `key`, so a
+    ///   retry fails too.
+    /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key`
+    ///   is another one.
     /// - [`KeysError::JoinKey`] if `key` is a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         boxed::rotate_to(&self.manager, key).await
     }
 
-    /// Adds a key to the keyring of every live member. The members can then decrypt messages that use the key.
+    /// Adds a key to the keyring of every live member. The members can then decrypt messages that
+    /// use the key.
     ///
-    /// A [join key](crate::Encryption::join_keys) is never sent, so the call then only lists the keys.
+    /// A [join key](crate::Encryption::join_keys) is never sent, so the call then only lists the
+    /// keys.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
         boxed::install(&self.manager, key).await
     }
 
-    /// Makes an installed key the primary key of every live member. The members then encrypt with the key.
+    /// Makes an installed key the primary key of every live member. The members then encrypt with
+    /// the key.
     ///
     /// The [`forced`](Self::forced) activation of a join key also removes all keys that are no join
-    /// keys. It [excludes the hosts](crate::guide::rotation#exclude-a-host) that lack this one. A member in
-    /// [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat the call after its return.
+    /// keys. It [excludes the hosts](crate::guide::rotation#exclude-a-host) that lack this one. A
+    /// member in [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat
+    /// the call after its return.
     ///
     /// # Errors
     /// In these cases nothing changes:
     ///
-    /// - [`KeysError::WouldCutOff`] if a live member does not have the key, has [retired](HeldKey::retired) it, or does
-    ///   not answer. A [`forced`](Self::forced) activation skips this check.
-    /// - [`KeysError::Unsettled`] if the key is installed or removed at the same time, or a member restarts. A forced
-    ///   activation skips this check.
+    /// - [`KeysError::WouldCutOff`] if a live member does not have the key, has
+    ///   [retired](HeldKey::retired) it, or does not answer. A [`forced`](Self::forced) activation
+    ///   skips this check.
+    /// - [`KeysError::Unsettled`] if the key is installed or removed at the same time, or a member
+    ///   restarts. A forced activation skips this check.
     /// - [`KeysError::JoinKey`] for a join key, unless the activation is forced.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
@@ -264,36 +283,39 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Removes a key from the keyring of every live member.
     ///
-    /// The key is retired everywhere first, so that no member can activate it in the meantime. Messages that
-    /// use the key are dropped after the removal. So wait a moment between the activation of the new key and
-    /// this call. Open streams continue.
+    /// The key is retired everywhere first, so that no member can activate it in the meantime.
+    /// Messages that use the key are dropped after the removal. So wait a moment between the
+    /// activation of the new key and this call. Open streams continue.
     ///
     /// The members record the removal. A member that returns with the key drops it, and only a new
     /// [`install`](Self::install) brings it back.
     ///
-    /// A [`forced`](Self::forced) removal takes place at once. A member never removes its primary key.
+    /// A [`forced`](Self::forced) removal takes place at once. A member never removes its primary
+    /// key.
     ///
     /// # Errors
     /// In these cases no key is removed:
     ///
-    /// - [`KeysError::WouldCutOff`] if a live member still encrypts with the key, or does not answer. A forced removal
+    /// - [`KeysError::WouldCutOff`] if a live member still encrypts with the key, or does not
+    ///   answer. A forced removal skips this check.
+    /// - [`KeysError::WouldLockOut`] if a failed member may still need the key. A forced removal
     ///   skips this check.
-    /// - [`KeysError::WouldLockOut`] if a failed member may still need the key. A forced removal skips this check.
-    /// - [`KeysError::Unsettled`] if the key is installed at the same time. A forced removal skips this check.
+    /// - [`KeysError::Unsettled`] if the key is installed at the same time. A forced removal skips
+    ///   this check.
     /// - [`KeysError::JoinKey`] for a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         boxed::remove(&self.manager, key).await
     }
 
-    /// Lets key changes on all members ignore these absent hosts, and returns the keys of every live
-    /// member.
+    /// Lets key changes on all members ignore these absent hosts, and returns the keys of every
+    /// live member.
     ///
     /// Name a failed member, or an unreachable seed as the error of a rotation names it.
     ///
     /// The next rotation makes a key that these hosts never had. They are locked out once the older
-    /// keys are removed, which [`KeyReport::still_admit`] lists. Other absent hosts still keep their
-    /// keys from being removed. A member that returns before the removal counts again.
+    /// keys are removed, which [`KeyReport::still_admit`] lists. Other absent hosts still keep
+    /// their keys from being removed. A member that returns before the removal counts again.
     ///
     /// A host with a [join key](crate::Encryption::join_keys) is never locked out in this way.
     ///

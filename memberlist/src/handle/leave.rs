@@ -1,10 +1,11 @@
 //! The confirmation of a leave.
 //!
-//! A leave message that was sent can still be lost: the shutdown may close its connection, or its receivers may leave
-//! too. The remaining members would then declare this node dead. So the node pings members with its leave message, until
-//! one that stays has answered.
+//! A leave message that was sent can still be lost: the shutdown may close its connection, or its
+//! receivers may leave too. The remaining members would then declare this node dead. So the node
+//! pings members with its leave message, until one that stays has answered.
 //!
-//! A seed may list this node before this node lists any member. So the seeds of unfinished joins get such a ping too.
+//! A seed may list this node before this node lists any member. So the seeds of unfinished joins
+//! get such a ping too.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -68,7 +69,8 @@ impl<T: Transport> Memberlist<T> {
 
     async fn confirm_at_seeds(&self, began: Instant) {
         let seeds = self.inner.shared.sent_joins.take_unanswered_at(began);
-        // With replay protection, the first ack only brings the seed's session. The seed drops the rest of that ping.
+        // With replay protection, the first ack only brings the seed's session. The seed drops the
+        // rest of that ping.
         let confirm = |seed: Peer| async move {
             let first = self.answers(seed.clone()).await;
             let second = self.answers(seed.clone()).await;

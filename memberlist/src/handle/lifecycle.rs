@@ -26,8 +26,9 @@ use crate::seeds::address::split_lists;
 impl Memberlist {
     /// Starts a node on UDP and TCP at this address. Port 0 selects a free port.
     ///
-    /// The transport has its default settings. For others, bind a [`NetTransport`](crate::net::NetTransport) and pass it
-    /// to [`start`](Self::start). A host name instead of an IP address blocks this thread until it is resolved.
+    /// The transport has its default settings. For others, bind a
+    /// [`NetTransport`](crate::net::NetTransport) and pass it to [`start`](Self::start). A host
+    /// name instead of an IP address blocks this thread until it is resolved.
     ///
     /// ```
     /// use memberlist::{Config, Memberlist};
@@ -48,7 +49,8 @@ impl Memberlist {
 
 /// # Start, join and stop
 impl<T: Transport> Memberlist<T> {
-    /// Starts a node that uses this transport. The node has no other members until it joins a cluster.
+    /// Starts a node that uses this transport. The node has no other members until it joins a
+    /// cluster.
     ///
     /// To set a delegate, use [`Builder`].
     ///
@@ -60,24 +62,28 @@ impl<T: Transport> Memberlist<T> {
 
     /// Joins a cluster through *seeds*, which are addresses of some of its members.
     ///
-    /// Pass one [`SocketAddr`](std::net::SocketAddr) or string, or several of either. All seeds are tried at the same time, and each has its own
-    /// result. A string is written as `[name/]host[:port]`. The host is an IP address or a host name. The default port is
-    /// [`Config::default_port`]. The name is optional, and says which node is expected at the address.
+    /// Pass one [`SocketAddr`](std::net::SocketAddr) or string, or several of either. All seeds are
+    /// tried at the same time, and each has its own result. A string is written as
+    /// `[name/]host[:port]`. The host is an IP address or a host name. The default port is
+    /// [`Config::default_port`]. The name is optional, and says which node is expected at the
+    /// address.
     ///
-    /// A host name may have many addresses, of which up to 256 are used. The node contacts three of them at first, in
-    /// random order. Each time 500 ms pass without an answer, it contacts three more. Each contact transfers the whole
-    /// member table, so after the first answer, the node skips the addresses of known members. It still contacts the other
-    /// addresses, because they may belong to a separate cluster, which the join then merges. The join ends when no address is
-    /// left, or when three answers in a row came from known members. The second rule is for members behind NAT, which
-    /// advertise other addresses than the name has.
+    /// A host name may have many addresses, of which up to 256 are used. The node contacts three of
+    /// them at first, in random order. Each time 500 ms pass without an answer, it contacts three
+    /// more. Each contact transfers the whole member table, so after the first answer, the node
+    /// skips the addresses of known members. It still contacts the other addresses, because they
+    /// may belong to a separate cluster, which the join then merges. The join ends when no address
+    /// is left, or when three answers in a row came from known members. The second rule is for
+    /// members behind NAT, which advertise other addresses than the name has.
     ///
-    /// If a seed is busy, it sends a retry delay and the addresses of other members. The node makes up to ten attempts,
-    /// the last one within three times [`stream_timeout`](memberlist_protocol::Config::stream_timeout).
+    /// If a seed is busy, it sends a retry delay and the addresses of other members. The node makes
+    /// up to ten attempts, the last one within three times
+    /// [`stream_timeout`](memberlist_protocol::Config::stream_timeout).
     ///
     /// If this node has left the cluster, a join makes it alive again.
     ///
-    /// Link-local IPv6 addresses (`fe80::…`) do not work: they are valid on one interface only, and members
-    /// pass addresses on.
+    /// Link-local IPv6 addresses (`fe80::…`) do not work: they are valid on one interface only, and
+    /// members pass addresses on.
     ///
     /// ```no_run
     /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
@@ -87,12 +93,12 @@ impl<T: Transport> Memberlist<T> {
     /// # Ok(()) }
     /// ```
     ///
-    /// When this method returns, this node has the list of members. The other members learn about this node a
-    /// moment later. The first node of a cluster may reach only itself. That is not an error, and
-    /// [`SeedResult::is_own`] reports it.
+    /// When this method returns, this node has the list of members. The other members learn about
+    /// this node a moment later. The first node of a cluster may reach only itself. That is not an
+    /// error, and [`SeedResult::is_own`] reports it.
     ///
-    /// A node may restart at another address before the cluster has detected its failure. Its name is then still in
-    /// use, and the join is repeated until the name is free.
+    /// A node may restart at another address before the cluster has detected its failure. Its name
+    /// is then still in use, and the join is repeated until the name is free.
     ///
     /// # Errors
     /// Fails if no seed admits this node. Each attempt has its reason, such as
@@ -103,24 +109,27 @@ impl<T: Transport> Memberlist<T> {
 
     /// Leaves the cluster. The other members then report this node as left, not as failed.
     ///
-    /// This method waits until the leave message and all accepted broadcasts have been sent. Until it is shut down, the
-    /// node still answers other members, but no node can join the cluster through it. The node itself may join again.
+    /// This method waits until the leave message and all accepted broadcasts have been sent. Until
+    /// it is shut down, the node still answers other members, but no node can join the cluster
+    /// through it. The node itself may join again.
     ///
-    /// A member that stays confirms the leave message, which takes a round trip. If no member answers, the method
-    /// continues after two probe timeouts. A node without members waits for the seed of a running join instead. If that
-    /// seed accepts the connection, but does not answer, the wait lasts up to four probe timeouts.
+    /// A member that stays confirms the leave message, which takes a round trip. If no member
+    /// answers, the method continues after two probe timeouts. A node without members waits for the
+    /// seed of a running join instead. If that seed accepts the connection, but does not answer,
+    /// the wait lasts up to four probe timeouts.
     ///
-    /// It also waits until each answer that was passed to [`respond`](crate::IncomingRequest::respond) has reached its
-    /// sender. [`shutdown`](Self::shutdown) waits for the requests that have no answer yet. An answer whose request expires
-    /// or whose stream breaks is lost, and only its sender gets an error.
+    /// It also waits until each answer that was passed to
+    /// [`respond`](crate::IncomingRequest::respond) has reached its sender.
+    /// [`shutdown`](Self::shutdown) waits for the requests that have no answer yet. An answer whose
+    /// request expires or whose stream breaks is lost, and only its sender gets an error.
     ///
-    /// After a recent change of its [member state](crate::guide::applications#member-state), the node first waits until
-    /// the members have that change, for at most half of the timeout. The same applies to
-    /// [meta that it has held back](Self::update_meta).
+    /// After a recent change of its [member state](crate::guide::applications#member-state), the
+    /// node first waits until the members have that change, for at most half of the timeout. The
+    /// same applies to [meta that it has held back](Self::update_meta).
     ///
     /// # Errors
-    /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.
-    /// An undelivered answer is no error if its sender has left too.
+    /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in
+    /// spite of that. An undelivered answer is no error if its sender has left too.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         let began = Instant::now();
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
@@ -143,7 +152,8 @@ impl<T: Transport> Memberlist<T> {
         // A shutdown would still lose queued broadcasts and answers.
         loop {
             let broadcasts = self.commands().call(|machine, _| machine.unsent_broadcasts()).await?;
-            // A node that was alone sends no broadcasts to the members that an unfinished join has shown since.
+            // A node that was alone sends no broadcasts to the members that an unfinished join has
+            // shown since.
             let broadcasts = if was_alone { 0 } else { broadcasts };
             let answers = self.inner.shared.handler.pending_answers();
             let error = match (broadcasts, answers) {
@@ -164,10 +174,12 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// This method waits until the port is free. Further calls do nothing.
     ///
-    /// After a [`leave`](Self::leave), it first waits until the application has answered the requests that it has taken:
-    /// for half of the leave's timeout, and at most 5 s. When none is open, or half of that time is over, the queued
-    /// requests fail with [`RequestError::NoHandler`](crate::RequestError::NoHandler), which is safe to repeat. The last
-    /// results get 1 s to arrive. If the future is dropped during this wait, the node stops at once.
+    /// After a [`leave`](Self::leave), it first waits until the application has answered the
+    /// requests that it has taken: for half of the leave's timeout, and at most 5 s. When none is
+    /// open, or half of that time is over, the queued requests fail with
+    /// [`RequestError::NoHandler`](crate::RequestError::NoHandler), which is safe to repeat. The
+    /// last results get 1 s to arrive. If the future is dropped during this wait, the node stops at
+    /// once.
     pub async fn shutdown(&self) {
         self.inner.drain_requests().await;
 
@@ -179,9 +191,10 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until the node has stopped and its port is free, without stopping the node.
     ///
-    /// A node stops at a call of [`shutdown`](Self::shutdown) on any clone, or if a panic of its delegate ends its task.
-    /// Use this method in a `select!` to end the application's own tasks with the node. A task that waits here holds a
-    /// handle, so dropping all other handles does not stop the node.
+    /// A node stops at a call of [`shutdown`](Self::shutdown) on any clone, or if a panic of its
+    /// delegate ends its task. Use this method in a `select!` to end the application's own tasks
+    /// with the node. A task that waits here holds a handle, so dropping all other handles does not
+    /// stop the node.
     pub async fn wait_for_shutdown(&self) {
         self.inner.shared.hub.closed().await;
         // After a panic, the transport is still open.
@@ -190,8 +203,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Replaces the list of [`Config::seeds`](crate::Config::seeds).
     ///
-    /// The node joins the new seeds at once, unless it has left. [`seed_results`](Self::seed_results) waits for this
-    /// attempt. An empty list ends all retries and checks.
+    /// The node joins the new seeds at once, unless it has left.
+    /// [`seed_results`](Self::seed_results) waits for this attempt. An empty list ends all retries
+    /// and checks.
     ///
     /// # Errors
     /// Fails if a seed is not written as `[name/]host[:port]`. The former seeds then stay.
@@ -206,8 +220,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the results of the latest attempt to join [`Config::seeds`](crate::Config::seeds).
     ///
-    /// The node makes the first attempt when it starts. This method waits until that attempt has ended. Without seeds,
-    /// the list is empty. Do not call [`join`](Self::join) with the same seeds, because the node would join them twice.
+    /// The node makes the first attempt when it starts. This method waits until that attempt has
+    /// ended. Without seeds, the list is empty. Do not call [`join`](Self::join) with the same
+    /// seeds, because the node would join them twice.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -227,16 +242,18 @@ impl<T: Transport> Memberlist<T> {
         }
     }
 
-    /// Returns the contacts that have ended in the latest attempt to join the seeds, which may still run.
+    /// Returns the contacts that have ended in the latest attempt to join the seeds, which may
+    /// still run.
     #[doc(hidden)]
     pub fn seed_attempts(&self) -> Vec<Attempt> {
         lock(&self.inner.seed_tasks).attempts.clone()
     }
 
-    /// Ends this node's reconnects to a dead member, such as one that an operator has removed for good.
+    /// Ends this node's reconnects to a dead member, such as one that an operator has removed for
+    /// good.
     ///
-    /// Seed checks also skip its address. The member can still return by its own join, or through other members that
-    /// reconnect. The call has no effect on a member in another state.
+    /// Seed checks also skip its address. The member can still return by its own join, or through
+    /// other members that reconnect. The call has no effect on a member in another state.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -247,8 +264,8 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns a handle that does not keep this node running.
     ///
-    /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist` keeps its own node running
-    /// until [`shutdown`](Self::shutdown). Store this handle instead.
+    /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist`
+    /// keeps its own node running until [`shutdown`](Self::shutdown). Store this handle instead.
     pub fn downgrade(&self) -> WeakMemberlist<T> {
         WeakMemberlist {
             transport: Arc::downgrade(&self.transport),
@@ -268,8 +285,8 @@ impl<T: Transport> Memberlist<T> {
 
     /// Changes settings of the protocol while the node runs.
     ///
-    /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be enabled
-    /// and disabled. Start from the current [`settings`](Self::settings).
+    /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be
+    /// enabled and disabled. Start from the current [`settings`](Self::settings).
     ///
     /// Disabling `lifeguard.health_aware_probe` also resets the health score to 0.
     ///
@@ -291,7 +308,8 @@ impl<T: Transport> Memberlist<T> {
     /// ```
     ///
     /// # Errors
-    /// Fails if a setting is invalid, or a changed setting needs a restart. Then no setting changes.
+    /// Fails if a setting is invalid, or a changed setting needs a restart. Then no setting
+    /// changes.
     pub async fn reconfigure(
         &self,
         settings: memberlist_protocol::Config,

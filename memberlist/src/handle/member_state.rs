@@ -1,7 +1,7 @@
 //! Member state for the application: its writes, reads and watch, and the owners of a key.
 //!
-//! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
-//! its memory with the state machine.
+//! The rules are in the state machine. The driver copies each new version of a map to the published
+//! view, which shares its memory with the state machine.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ use crate::events::state_watch::StateWatch;
 impl<T: Transport> Memberlist<T> {
     /// Sets a key in this node's [member state](crate::guide::applications#member-state).
     ///
-    /// When this method returns, [`member_state`](Self::member_state) shows the value at this node. The other members
-    /// have it a moment later, and so do members that join later.
+    /// When this method returns, [`member_state`](Self::member_state) shows the value at this node.
+    /// The other members have it a moment later, and so do members that join later.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -50,14 +50,16 @@ impl<T: Transport> Memberlist<T> {
         self.update_state(StateBatch::new().delete(key)).await
     }
 
-    /// Changes several keys of this node's member state at once. No reader sees only some of the changes.
+    /// Changes several keys of this node's member state at once. No reader sees only some of the
+    /// changes.
     ///
-    /// A small change does not wait for the frequent or large changes of other members. If several hosts have just been
-    /// lost, gossip can miss a reader, which then gets the change after its next ping.
+    /// A small change does not wait for the frequent or large changes of other members. If several
+    /// hosts have just been lost, gossip can miss a reader, which then gets the change after its
+    /// next ping.
     ///
     /// # Errors
-    /// Fails if a key, a value, this node's map or the maps of all members would be too large. Also fails if this node
-    /// uses only HashiCorp's format, or after shutdown. Then no key changes.
+    /// Fails if a key, a value, this node's map or the maps of all members would be too large. Also
+    /// fails if this node uses only HashiCorp's format, or after shutdown. Then no key changes.
     pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
         let updating = self.commands().ask(|reply| Command::UpdateState(batch, reply));
         updating.await.unwrap_or(Err(StateError::Closed))
@@ -86,19 +88,21 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the current state of a live member, or of this node.
     ///
-    /// The state is empty if the member has published nothing, if its state has not arrived yet, or if the name is not
-    /// that of a live member. The call is cheap, and never waits for the node.
+    /// The state is empty if the member has published nothing, if its state has not arrived yet, or
+    /// if the name is not that of a live member. The call is cheap, and never waits for the node.
     pub fn member_state(&self, name: &str) -> MemberState {
         self.inner.shared.hub.member_state(name)
     }
 
     /// Watches the keys with a prefix, in the states of all live members and of this node.
     ///
-    /// The first list is a snapshot: it has all current keys, and may be empty. Each later list has the changes since the
-    /// previous one. If a member leaves or dies, its keys are reported as deleted. After a restart, the watch may report
-    /// only the keys that differ; [`member_changes`](Self::member_changes) shows each restart.
+    /// The first list is a snapshot: it has all current keys, and may be empty. Each later list has
+    /// the changes since the previous one. If a member leaves or dies, its keys are reported as
+    /// deleted. After a restart, the watch may report only the keys that differ;
+    /// [`member_changes`](Self::member_changes) shows each restart.
     ///
-    /// A batch is never split between two lists. A slow reader skips versions, but always reaches the latest one.
+    /// A batch is never split between two lists. A slow reader skips versions, but always reaches
+    /// the latest one.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -117,13 +121,16 @@ impl<T: Transport> Memberlist<T> {
         StateWatch::new(self.inner.shared.hub.follow(), prefix.into())
     }
 
-    /// Returns the owner of a key, among the live members whose [state](Self::member_state) has the key `flag`.
+    /// Returns the owner of a key, among the live members whose [state](Self::member_state) has the
+    /// key `flag`.
     ///
-    /// Keys are divided evenly, by rendezvous hashing. If a member joins or goes, only its own keys get another owner. Nodes
-    /// with the same members and flags compute the same owner, on all platforms and in all releases. Suspects keep their
-    /// keys. Returns `None` if no member has the flag.
+    /// Keys are divided evenly, by rendezvous hashing. If a member joins or goes, only its own keys
+    /// get another owner. Nodes with the same members and flags compute the same owner, on all
+    /// platforms and in all releases. Suspects keep their keys. Returns `None` if no member has the
+    /// flag.
     ///
-    /// Each call computes one hash for each member. [The manual](crate::guide::applications#a-sharded-service) has an example.
+    /// Each call computes one hash for each member.
+    /// [The manual](crate::guide::applications#a-sharded-service) has an example.
     pub fn owner_of(&self, key: impl AsRef<[u8]>, flag: &str) -> Option<Member> {
         let members = self.known_members();
         let mut owner: Option<(u64, &Member)> = None;
@@ -139,11 +146,11 @@ impl<T: Transport> Memberlist<T> {
         owner.map(|(_, member)| member.clone())
     }
 
-    /// Returns a snapshot of the live members whose [state](Self::member_state) has the key `flag`, to compute several
-    /// owners of a key.
+    /// Returns a snapshot of the live members whose [state](Self::member_state) has the key `flag`,
+    /// to compute several owners of a key.
     ///
-    /// Unlike [`owner_of`](Self::owner_of), a [`Placement`] avoids members that are not steady. The call reads all
-    /// members, so use one snapshot for many keys.
+    /// Unlike [`owner_of`](Self::owner_of), a [`Placement`] avoids members that are not steady. The
+    /// call reads all members, so use one snapshot for many keys.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -159,11 +166,13 @@ impl<T: Transport> Memberlist<T> {
         self.inner.shared.hub.placement(flag)
     }
 
-    /// Watches the [`placement`](Self::placement) of a flag, and combines a burst of changes into one snapshot.
+    /// Watches the [`placement`](Self::placement) of a flag, and combines a burst of changes into
+    /// one snapshot.
     ///
-    /// The first snapshot is ready at once. A new one follows if a member enters or leaves the placement, restarts, or
-    /// changes its address, zone or meta. The watch waits until 1 s has passed without such a change, but at most 5 s.
-    /// It yields nothing if the changes cancel each other in that time. Suspicions cause no snapshot.
+    /// The first snapshot is ready at once. A new one follows if a member enters or leaves the
+    /// placement, restarts, or changes its address, zone or meta. The watch waits until 1 s has
+    /// passed without such a change, but at most 5 s. It yields nothing if the changes cancel each
+    /// other in that time. Suspicions cause no snapshot.
     pub fn watch_placement(&self, flag: impl Into<String>) -> PlacementWatch {
         PlacementWatch::new(self.inner.shared.hub.follow(), flag.into())
     }

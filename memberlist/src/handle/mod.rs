@@ -46,12 +46,14 @@ macro_rules! handle {
     ($($default:tt)*) => {
         /// A handle to a node: joins a cluster, lists its members and sends messages.
         ///
-        /// Clones are cheap, and all of them refer to the same node. The node runs on its own tasks until
-        /// [`shutdown`](Self::shutdown) is called or the last clone is dropped. Neither of these sends a leave
-        /// message, so call [`leave`](Self::leave) first. Otherwise the other members report a failure.
+        /// Clones are cheap, and all of them refer to the same node. The node runs on its own tasks
+        /// until [`shutdown`](Self::shutdown) is called or the last clone is dropped. Neither of
+        /// these sends a leave message, so call [`leave`](Self::leave) first. Otherwise the other
+        /// members report a failure.
         ///
-        /// Methods that are not async, such as [`members`](Self::members), never wait for the node, and may be called in a
-        /// delegate. Futures may be dropped at any time. If the future of a join is dropped, the node stops dialling.
+        /// Methods that are not async, such as [`members`](Self::members), never wait for the node,
+        /// and may be called in a delegate. Futures may be dropped at any time. If the future of a
+        /// join is dropped, the node stops dialling.
         ///
         /// ```
         /// use std::time::Duration;
@@ -102,8 +104,8 @@ pub(crate) struct Inner {
     pub(crate) turns: Turns,
     pub(crate) call_streams: CallStreams,
     pub(crate) join_permits: Semaphore,
-    /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an earlier one that waits for
-    /// room.
+    /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an
+    /// earlier one that waits for room.
     pub(crate) broadcast_turn: Mutex<()>,
     /// Limits the time for which a shutdown waits for handlers.
     pub(crate) last_leave_timeout: std::sync::Mutex<Duration>,
@@ -129,7 +131,8 @@ impl<T: Transport> fmt::Debug for Memberlist<T> {
 }
 
 impl Inner {
-    /// Fails after shutdown. Methods call this first if they do other work before their first command, or send none.
+    /// Fails after shutdown. Methods call this first if they do other work before their first
+    /// command, or send none.
     pub(crate) fn check_open(&self) -> Result<(), Closed> {
         if self.alive.is_closed() { Err(Closed) } else { Ok(()) }
     }

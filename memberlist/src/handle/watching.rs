@@ -23,8 +23,8 @@ const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 impl<T: Transport> Memberlist<T> {
     /// Watches the live members.
     ///
-    /// Use it if you need the current list and not each event. It shows neither member state nor quick restarts; see
-    /// [`member_changes`](Self::member_changes) for those.
+    /// Use it if you need the current list and not each event. It shows neither member state nor
+    /// quick restarts; see [`member_changes`](Self::member_changes) for those.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -41,15 +41,18 @@ impl<T: Transport> Memberlist<T> {
         MemberWatch::new(&self.inner.shared.hub)
     }
 
-    /// Returns the changes of the set of live members that pass a filter. This node is a member too.
+    /// Returns the changes of the set of live members that pass a filter. This node is a member
+    /// too.
     ///
-    /// Use it to keep one client or connection for each member. The stream starts with an insert for each current member.
-    /// A [restart](Member::run_id) is a removal and an insert, even if the member was never declared dead.
+    /// Use it to keep one client or connection for each member. The stream starts with an insert
+    /// for each current member. A [restart](Member::run_id) is a removal and an insert, even if the
+    /// member was never declared dead.
     ///
-    /// The filter gets a member and its [state](Self::member_state), whenever one of them changes. It runs in the task
-    /// that reads the stream. For a slow reader, the changes of a member are combined. The state of a new member is empty
-    /// at first, so test for a key such as `ready`, and not for its absence. A change of the state alone is not an
-    /// update; [`member_values`](Self::member_values) reports those.
+    /// The filter gets a member and its [state](Self::member_state), whenever one of them changes.
+    /// It runs in the task that reads the stream. For a slow reader, the changes of a member are
+    /// combined. The state of a new member is empty at first, so test for a key such as `ready`,
+    /// and not for its absence. A change of the state alone is not an update;
+    /// [`member_values`](Self::member_values) reports those.
     ///
     /// ```
     /// use memberlist::MemberChange;
@@ -111,11 +114,12 @@ impl<T: Transport> Memberlist<T> {
 
     /// Subscribes to the events of this node.
     ///
-    /// The first event is a [snapshot](crate::Event::Snapshot) of the members at the time of this call. A member in the
-    /// snapshot has no `Joined` event of its own.
+    /// The first event is a [snapshot](crate::Event::Snapshot) of the members at the time of this
+    /// call. A member in the snapshot has no `Joined` event of its own.
     ///
-    /// Every subscriber receives every later event. If more than [`event_capacity`](crate::Config::event_capacity)
-    /// events wait, a new snapshot replaces them and reports how many events were missed.
+    /// Every subscriber receives every later event. If more than
+    /// [`event_capacity`](crate::Config::event_capacity) events wait, a new snapshot replaces them
+    /// and reports how many events were missed.
     pub fn subscribe(&self) -> Subscription {
         let shared = &self.inner.shared;
         let capacity = Capacity { events: self.inner.config.event_capacity, others: None };
@@ -152,26 +156,31 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until other members have confirmed this node's list of live members.
     ///
-    /// Call it after a join, before you divide work among the members. Three members must have exactly the same list, or
-    /// all others in a smaller cluster. This node also loads their [member state](Self::member_state) first. This usually
-    /// takes a few round trips. Members that join later change the list again, so
-    /// [follow](Self::member_changes) it afterwards. If a node [rejects](crate::Delegate::admit_alive) a member, the lists
-    /// differ for good. They count as equal after a comparison has changed neither, which takes a few seconds. While
-    /// members keep updating their meta, only the names must be the same, and the wait also takes a few seconds.
+    /// Call it after a join, before you divide work among the members. Three members must have
+    /// exactly the same list, or all others in a smaller cluster. This node also loads their
+    /// [member state](Self::member_state) first. This usually takes a few round trips. Members that
+    /// join later change the list again, so [follow](Self::member_changes) it afterwards. If a node
+    /// [rejects](crate::Delegate::admit_alive) a member, the lists differ for good. They count as
+    /// equal after a comparison has changed neither, which takes a few seconds. While members keep
+    /// updating their meta, only the names must be the same, and the wait also takes a few seconds.
     ///
     /// A view counts as settled for a short time after its confirmation, also for a second wait.
     /// With the WAN preset, that time is 3 s. So such a wait can end without a member that has just
-    /// joined elsewhere. After a longer pause, a wait starts anew, and needs up to four round trips.
+    /// joined elsewhere. After a longer pause, a wait starts anew, and needs up to four round
+    /// trips.
     ///
-    /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
-    /// members, a member that hangs delays it until the member is declared dead.
+    /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In
+    /// a cluster of up to four members, a member that hangs delays it until the member is declared
+    /// dead.
     ///
-    /// Small maps of member state arrive first. The wait ends when this node has the versions that its seed had at the
-    /// join. So if the seed has just joined too, and still lacks some maps, the wait can end without those maps.
+    /// Small maps of member state arrive first. The wait ends when this node has the versions that
+    /// its seed had at the join. So if the seed has just joined too, and still lacks some maps, the
+    /// wait can end without those maps.
     ///
-    /// A node without other members never settles. If no member can compare lists, as in Go's format or without
-    /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can
-    /// compare lists once it has exchanged a ping with this node.
+    /// A node without other members never settles. If no member can compare lists, as in Go's
+    /// format or without `delta_sync`, the list must stay unchanged for about six gossip intervals
+    /// instead. In a mixed cluster, a member can compare lists once it has exchanged a ping with
+    /// this node.
     ///
     /// # Errors
     /// Fails if that takes longer than `max_time`, or after shutdown.
@@ -190,11 +199,14 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until the delegate has merged all states of other members that have arrived so far.
     ///
-    /// Call this method after [`join`](Self::join), before the application uses its shared data. The state of the seed
-    /// arrives during the join. [`merge_remote_state`](crate::Delegate::merge_remote_state) is called for it in another task,
-    /// and may still run when `join` returns. If no state has arrived, this method returns at once.
+    /// Call this method after [`join`](Self::join), before the application uses its shared data.
+    /// The state of the seed arrives during the join.
+    /// [`merge_remote_state`](crate::Delegate::merge_remote_state) is called for it in another
+    /// task, and may still run when `join` returns. If no state has arrived, this method returns at
+    /// once.
     ///
-    /// Do not wait for this method in a notification of the delegate: it returns only after the notification has ended.
+    /// Do not wait for this method in a notification of the delegate: it returns only after the
+    /// notification has ended.
     ///
     /// # Errors
     /// Fails after shutdown.

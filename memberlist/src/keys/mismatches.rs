@@ -1,7 +1,7 @@
 //! Peers whose keys differ from this node's.
 //!
-//! A host that restarts has old keys for a few round trips, which needs no action. So the log and `health` report a
-//! mismatch only if no transfer of a key resolves it in time.
+//! A host that restarts has old keys for a few round trips, which needs no action. So the log and
+//! `health` report a mismatch only if no transfer of a key resolves it in time.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -27,7 +27,8 @@ const MAX_AGE: Duration = Duration::from_secs(120);
 pub(crate) enum Mismatch {
     /// No key opens a packet from this address. Any host may have sent it.
     Packet(SocketAddr),
-    /// The peer could not open a stream of this node, or has reported that it lacks the primary key.
+    /// The peer could not open a stream of this node, or has reported that it lacks the primary
+    /// key.
     Rejected(Peer),
     /// No evidence: this seed is no member, and may have missed a rotation.
     AbsentSeed(Peer),
@@ -94,14 +95,16 @@ impl Mismatches {
 
         recent.retain(|it| it.addr != addr && now - it.last_at < MAX_AGE);
         if recent.len() == MAX_PEERS {
-            // The newest entry gives way. Otherwise none would last at a node that differs from many members.
+            // The newest entry gives way. Otherwise none would last at a node that differs from
+            // many members.
             recent.pop_front();
         }
         recent.push_front(Recent { addr, first_at, last_at: now });
         true
     }
 
-    /// Returns the addresses with a recent mismatch that was not resolved in time, the latest first.
+    /// Returns the addresses with a recent mismatch that was not resolved in time, the latest
+    /// first.
     pub(crate) fn lasting(&self) -> Vec<SocketAddr> {
         let is_lasting = |it: &&Recent| {
             it.first_at.elapsed() >= self.repair_time && it.last_at.elapsed() < MAX_AGE
@@ -109,7 +112,8 @@ impl Mismatches {
         lock(&self.recent).iter().filter(is_lasting).map(|it| it.addr).collect()
     }
 
-    /// Drops the mismatches with these addresses, after a transfer of a key. A lasting mismatch occurs again.
+    /// Drops the mismatches with these addresses, after a transfer of a key. A lasting mismatch
+    /// occurs again.
     pub(super) fn resolve(&self, is_resolved: impl Fn(SocketAddr) -> bool) {
         lock(&self.queued).retain(|it| !matches!(it, Mismatch::Packet(from) if is_resolved(*from)));
         lock(&self.recent).retain(|it| !is_resolved(it.addr));

@@ -94,7 +94,8 @@ impl Plan {
         }
     }
 
-    /// Waits for the time of the next exchange, and returns the peer of the last push/pull, if there was one.
+    /// Waits for the time of the next exchange, and returns the peer of the last push/pull, if
+    /// there was one.
     pub(super) async fn next(&self) -> Option<Peer> {
         loop {
             let at = lock(&self.state).at;

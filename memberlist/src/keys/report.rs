@@ -20,8 +20,8 @@ pub struct HeldKey {
     pub size: KeySize,
     /// Whether the member encrypts with this key.
     pub primary: bool,
-    /// Whether the key is about to be removed. The member still decrypts with it, but cannot activate it
-    /// until it is installed again.
+    /// Whether the key is about to be removed. The member still decrypts with it, but cannot
+    /// activate it until it is installed again.
     pub retired: bool,
     /// The number of the last change of this key at the member: an install or a retirement.
     pub(crate) revision: u64,
@@ -63,8 +63,8 @@ pub enum KeyFailure {
     Refused(String),
     /// The keyring was changed, by this request or an earlier one, but could not be saved.
     ///
-    /// A restart of the member undoes the change. The member saves the keyring with the next request, once
-    /// the file can be written again.
+    /// A restart of the member undoes the change. The member saves the keyring with the next
+    /// request, once the file can be written again.
     #[error("the keyring was changed, but not saved: {0}")]
     NotSaved(String),
     /// This node sends to the member in Go's format, which has no key requests.
@@ -126,28 +126,30 @@ pub struct KeyReport {
     pub answers: BTreeMap<NodeId, KeyAnswer>,
     /// Members that failed or left, by name, as long as they are remembered.
     ///
-    /// These members received no request. If their keys are removed in the meantime, the others reject them when
-    /// they return. An operator must then give them the current keyring.
+    /// These members received no request. If their keys are removed in the meantime, the others
+    /// reject them when they return. An operator must then give them the current keyring.
     pub absent: Vec<NodeId>,
-    /// The members that any live member lists as failed. Each one keeps the keys of its last contact from being
-    /// removed. An activation leaves this list and the next one empty.
+    /// The members that any live member lists as failed. Each one keeps the keys of its last
+    /// contact from being removed. An activation leaves this list and the next one empty.
     pub failed: Vec<NodeId>,
-    /// The members that have no keyring file, or cannot write it. A restart undoes their changes. Members of earlier
-    /// releases do not report this.
+    /// The members that have no keyring file, or cannot write it. A restart undoes their changes.
+    /// Members of earlier releases do not report this.
     pub unsaved: Vec<NodeId>,
-    /// The members that have left within `reconnect_timeout`, by default a day. After a removal without a
-    /// [grace period](crate::Keys::with_grace), they need a current keyring to return.
+    /// The members that have left within `reconnect_timeout`, by default a day. After a removal
+    /// without a [grace period](crate::Keys::with_grace), they need a current keyring to return.
     pub left: Vec<NodeId>,
     /// The keys in a grace period, each with the time until its removal.
     pub expiring: BTreeMap<Fingerprint, Duration>,
-    /// The members whose keyring file would undo a rotation. Only [`list`](crate::Keys::list) fills this field and the next.
+    /// The members whose keyring file would undo a rotation. Only [`list`](crate::Keys::list) fills
+    /// this field and the next.
     pub stale: Vec<NodeId>,
     /// Why an automatic rotation or removal is overdue. The text names the members that block it.
     pub overdue: Option<String>,
-    /// Whether a rotation has finished an earlier one, and so has made no new key. Repeat the rotation to get one.
+    /// Whether a rotation has finished an earlier one, and so has made no new key. Repeat the
+    /// rotation to get one.
     pub resumed: bool,
-    /// The keys that [given-up](crate::Keys::give_up) members may have, each with these members. Such a key admits them
-    /// until it is removed.
+    /// The keys that [given-up](crate::Keys::give_up) members may have, each with these members.
+    /// Such a key admits them until it is removed.
     pub still_admit: BTreeMap<Fingerprint, Vec<NodeId>>,
     /// The [join keys](crate::Encryption::join_keys), each with the members that have it. The
     /// answers show a join key only at a member that encrypts with it.
@@ -190,13 +192,15 @@ impl KeyReport {
         wanted.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns the revision of a key at each member that answered, and `None` where the key is missing.
+    /// Returns the revision of a key at each member that answered, and `None` where the key is
+    /// missing.
     pub(crate) fn revisions(&self, key: &Fingerprint) -> SortedMap<NodeId, Option<u64>> {
         let revision = |answer: &KeyAnswer| answer.held(key).map(|held| held.revision);
         self.answers.iter().map(|(id, answer)| (id.clone(), revision(answer))).collect()
     }
 
-    /// Returns the keys for the rules of [`memberlist_protocol::keys`]. A member that did not answer has none.
+    /// Returns the keys for the rules of [`memberlist_protocol::keys`]. A member that did not
+    /// answer has none.
     pub(crate) fn table(&self) -> KeyTable {
         let keys = |answer: &KeyAnswer| {
             answer.result.iter().flatten().map(|held| held.to_reported()).collect()
@@ -234,8 +238,9 @@ impl KeyReport {
 pub enum KeysError {
     /// The step would cut off members, so it was not taken.
     ///
-    /// An activation cuts off members without the key, or with the key [retired](HeldKey::retired). A removal
-    /// cuts off members that still encrypt with the key. Members that did not answer count as well.
+    /// An activation cuts off members without the key, or with the key [retired](HeldKey::retired).
+    /// A removal cuts off members that still encrypt with the key. Members that did not answer
+    /// count as well.
     #[error(
         "did not {step} key {key}, because this would cut off {}",
         reasons(key, members, report)
@@ -250,7 +255,8 @@ pub enum KeysError {
         /// The answers of all members.
         report: Box<KeyReport>,
     },
-    /// Some members did not carry out a request. Earlier steps stay in effect, and no member was cut off.
+    /// Some members did not carry out a request. Earlier steps stay in effect, and no member was
+    /// cut off.
     #[error("the rotation stopped at `{step}`: {}{}", failures(report), advice(report))]
     Incomplete {
         /// The step at which the rotation stopped.
@@ -260,7 +266,8 @@ pub enum KeysError {
     },
     /// The keys of the cluster kept changing, because another member rotates them too.
     ///
-    /// No member was cut off. Earlier steps stay in effect. Repeat the rotation when the other one has ended.
+    /// No member was cut off. Earlier steps stay in effect. Repeat the rotation when the other one
+    /// has ended.
     #[error(
         "the keys of the cluster keep changing; another member may rotate them, so retry when it has finished"
     )]
@@ -271,10 +278,12 @@ pub enum KeysError {
     /// The system returned no random numbers for a new key.
     #[error(transparent)]
     Randomness(#[from] RandomnessError),
-    /// An old key was kept, because [failed members](KeyReport::failed) or seeds may have no newer one.
+    /// An old key was kept, because [failed members](KeyReport::failed) or seeds may have no newer
+    /// one.
     ///
     /// They get the primary key when they return. Then repeat the step. If they are gone for good,
-    /// [give them up](crate::Keys::give_up). If the key is stolen, use [`forced`](crate::Keys::forced).
+    /// [give them up](crate::Keys::give_up). If the key is stolen, use
+    /// [`forced`](crate::Keys::forced).
     #[error(
         "{}kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
          with `keys rotate`. The live members already use the new key. For a member that is gone for good, run \
@@ -295,7 +304,8 @@ pub enum KeysError {
     /// No failed member or unreachable seed has this name, so no host was given up.
     #[error("{} is not a failed member or an unreachable seed; the error of the rotation names them", Shown(.0))]
     NotFailed(String),
-    /// This node has only a key that the cluster has removed, so it is locked out. Nothing has changed.
+    /// This node has only a key that the cluster has removed, so it is locked out. Nothing has
+    /// changed.
     #[error(
         "the cluster has removed this node's key {key}{}. Copy the keyring file of a current member to this node, or use \
          the key again with `keys install`",
@@ -313,7 +323,8 @@ pub enum KeysError {
          replace the join key in the file, and then run `keys activate NEW --force` (`Keys::forced`)"
     )]
     JoinKey(Fingerprint),
-    /// The exclusion of a host has cancelled the rotation. The members drop the new key, since that host may have it.
+    /// The exclusion of a host has cancelled the rotation. The members drop the new key, since that
+    /// host may have it.
     #[error(
         "the exclusion of a host has cancelled the rotation, because that host may have the new key; rotate to another key"
     )]
@@ -380,7 +391,8 @@ pub(crate) fn failures(report: &KeyReport) -> String {
     each.collect::<Vec<_>>().join("; ")
 }
 
-/// Returns the advice for the operator. Repeating the rotation helps only if all members support key requests.
+/// Returns the advice for the operator. Repeating the rotation helps only if all members support
+/// key requests.
 fn advice(report: &KeyReport) -> &'static str {
     if report.failures().any(|(_, failure)| *failure == KeyFailure::NotNative) {
         "; as long as the cluster has such members, change the keys at each node"

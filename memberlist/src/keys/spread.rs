@@ -1,7 +1,9 @@
-//! Spreads the [history](super::state::summary) of the keys. Two members exchange their summaries over a stream.
+//! Spreads the [history](super::state::summary) of the keys. Two members exchange their summaries
+//! over a stream.
 //!
-//! A node starts an exchange after each of its push/pulls, which it makes when it joins or returns. Otherwise it asks a random
-//! member (in a mesh: a partner), with a backoff, but only for one of these reasons:
+//! A node starts an exchange after each of its push/pulls, which it makes when it joins or returns.
+//! Otherwise it asks a random member (in a mesh: a partner), with a backoff, but only for one of
+//! these reasons:
 //!
 //! - It has several keys, so one of them may have been removed.
 //! - It has just received such an update, which other members may lack too.
@@ -28,7 +30,8 @@ pub(super) async fn run(transport: &dyn DynTransport, context: &StreamContext, k
         };
         let Some(peer) = peer else { continue };
 
-        // An exchange is always encrypted, and while a cluster gets its first key, the peer may have none.
+        // An exchange is always encrypted, and while a cluster gets its first key, the peer may
+        // have none.
         let is_introducing_key =
             !context.layers.sealing.seals_outgoing() && keys.state().traffic_keys().len() <= 1;
         if is_introducing_key {

@@ -24,7 +24,8 @@ pub(crate) fn check_keyring_file(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Gives the node a new keyring if its keyring belongs to another cluster, and a join key can fetch the current keys.
+/// Gives the node a new keyring if its keyring belongs to another cluster, and a join key can fetch
+/// the current keys.
 ///
 /// The schedules of two clusters would replace each other's primary key.
 pub(crate) fn with_keyring_of_own_cluster(mut config: Config) -> Config {

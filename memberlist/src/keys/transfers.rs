@@ -2,9 +2,10 @@
 //!
 //! A node of a release up to 0.1.4 gets the key only after its join.
 //!
-//! Such a node can join with the old key just before a rotation removes that key. No key is sent under a removed one, so the
-//! joiner would be a member that is locked out. The removal therefore waits for the transfers that have begun. A later
-//! joiner waits for the removal, and is then rejected.
+//! Such a node can join with the old key just before a rotation removes that key. No key is sent
+//! under a removed one, so the joiner would be a member that is locked out. The removal therefore
+//! waits for the transfers that have begun. A later joiner waits for the removal, and is then
+//! rejected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,18 +6,20 @@
 //!          label → encryption → compression → one message                    (HashiCorp's)
 //! ```
 //!
-//! The inner layers, checksum and compression, belong to the wire format. The crate `memberlist-security` has the code and
-//! the formats of the outer ones. A packet is wrapped and unwrapped in place, in the buffer to which the state machine wrote
-//! it. A stream is encrypted frame by frame, by a [`StreamWriter`] and a [`StreamReader`].
+//! The inner layers, checksum and compression, belong to the wire format. The crate
+//! `memberlist-security` has the code and the formats of the outer ones. A packet is wrapped and
+//! unwrapped in place, in the buffer to which the state machine wrote it. A stream is encrypted
+//! frame by frame, by a [`StreamWriter`] and a [`StreamReader`].
 //!
-//! A wrong label or key is a [`LayerError`], which is never mistaken for the end of a stream. The node counts these errors by
-//! reason, and logs them at a limited rate with the sender's address.
+//! A wrong label or key is a [`LayerError`], which is never mistaken for the end of a stream. The
+//! node counts these errors by reason, and logs them at a limited rate with the sender's address.
 //!
-//! The label and the encryption each have one switch for outgoing data and one for incoming data. So a running cluster can
-//! get a label or keys step by step.
+//! The label and the encryption each have one switch for outgoing data and one for incoming data.
+//! So a running cluster can get a label or keys step by step.
 //!
-//! Encrypted data is called *sealed*: it is encrypted and authenticated with a key of the cluster. To *open* it means
-//! to decrypt and verify it. All members share the keys, so encryption does not prove which member sent a message.
+//! Encrypted data is called *sealed*: it is encrypted and authenticated with a key of the cluster.
+//! To *open* it means to decrypt and verify it. All members share the keys, so encryption does not
+//! prove which member sent a message.
 
 #[cfg(feature = "encryption")]
 mod sealing;
@@ -46,7 +48,8 @@ pub(crate) use stream::{StreamReader, StreamWriter};
 use crate::config::InboundLabel;
 use crate::log::macros::warn;
 
-/// The reason why the label or encryption layer rejected a packet or stream, or could not create one.
+/// The reason why the label or encryption layer rejected a packet or stream, or could not create
+/// one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LayerError {
@@ -168,14 +171,16 @@ fn is_sealed(format: WireFormat, packet: &[u8]) -> bool {
     }
 }
 
-/// Returns whether a packet begins a handshake of QUIC: a long header with version 1 (RFC 9000 section 17.2).
+/// Returns whether a packet begins a handshake of QUIC: a long header with version 1 (RFC 9000
+/// section 17.2).
 ///
 /// A label header has such a first byte too, but its length is never zero.
 fn is_quic_handshake(packet: &[u8]) -> bool {
     matches!(packet, [0xC0..=0xFF, 0, 0, 0, 1, ..])
 }
 
-/// Returns whether a stream begins with the hello of the TCP transport, or with a handshake or an alert of TLS.
+/// Returns whether a stream begins with the hello of the TCP transport, or with a handshake or an
+/// alert of TLS.
 ///
 /// No stream of either wire format begins with one of these bytes.
 fn is_stream_of_other_transport(first_bytes: &[u8]) -> bool {
@@ -201,8 +206,8 @@ impl Layers {
         Wrapping { head: self.outgoing.header_len() + head, tail, sealed }
     }
 
-    /// Returns the maximum number of bytes that the label and encryption add to a packet, even if they are switched on
-    /// later.
+    /// Returns the maximum number of bytes that the label and encryption add to a packet, even if
+    /// they are switched on later.
     pub(crate) fn reserved(&self) -> Reserved {
         let (head, tail) =
             if self.sealing.has_keys() { self.sealing.packet_room() } else { (0, 0) };
@@ -236,7 +241,8 @@ impl Layers {
         self.sealing.open_packet(self.format, label, packet)
     }
 
-    /// Returns the label that received data must have. If the data is encrypted, this label was authenticated with it.
+    /// Returns the label that received data must have. If the data is encrypted, this label was
+    /// authenticated with it.
     fn expected(&self, received: &[u8]) -> &Label {
         static NONE: Label = Label::none();
         match self.inbound {

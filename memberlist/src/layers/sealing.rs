@@ -1,7 +1,8 @@
 //! Encryption with the cluster's keys, according to this node's settings.
 //!
-//! Two switches let a running cluster start to encrypt without downtime: see [the steps](crate::guide::rotation#introduce-keys).
-//! To end encryption, take these steps in reverse order.
+//! Two switches let a running cluster start to encrypt without downtime: see
+//! [the steps](crate::guide::rotation#introduce-keys). To end encryption, take these steps in
+//! reverse order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,10 +20,11 @@ use crate::metrics::sample::KeyCounts;
 
 pub(crate) type KeyName = Fingerprint;
 
-/// The keys that one stream has used while they were in the keyring, each with the keyring of that time.
+/// The keys that one stream has used while they were in the keyring, each with the keyring of that
+/// time.
 ///
-/// An exchange that has begun under a key can so be answered after the removal of that key. No other removed key works on
-/// the stream.
+/// An exchange that has begun under a key can so be answered after the removal of that key. No
+/// other removed key works on the stream.
 #[derive(Clone, Default)]
 pub(crate) struct StreamKeys(Vec<(KeyName, Keyring)>);
 
@@ -35,8 +37,8 @@ pub(crate) fn name_of(first_frame: &[u8]) -> StreamName {
     frame_nonce(first_frame).unwrap_or_default()
 }
 
-/// The highest encryption version. The first byte of an encrypted packet is its version, 0 or 1. In Go's format, pings
-/// begin with the same bytes.
+/// The highest encryption version. The first byte of an encrypted packet is its version, 0 or 1. In
+/// Go's format, pings begin with the same bytes.
 const HIGHEST_VERSION: u8 = 1;
 
 /// The keys and how they are used, if this node has keys.
@@ -142,7 +144,8 @@ impl Sealing {
             .map(|content| content.len())
         {
             Ok(len) => Ok(&packet[HEAD..HEAD + len]),
-            // As in Go, a packet that cannot be opened counts as a ping if data without encryption is accepted.
+            // As in Go, a packet that cannot be opened counts as a ping if data without encryption
+            // is accepted.
             Err(_) if may_be_ping && keys.allow_plain().is_ok() => Ok(packet),
             Err(error) => Err(open_error(error)),
         }
@@ -169,7 +172,8 @@ impl Sealing {
         }
     }
 
-    /// Encrypts a frame. If neither the keyring nor `used` has the key `with`, the primary key replaces it.
+    /// Encrypts a frame. If neither the keyring nor `used` has the key `with`, the primary key
+    /// replaces it.
     pub(crate) fn seal_frame(
         &self,
         used: &StreamKeys,
@@ -263,8 +267,8 @@ fn check_sealed(sealed: Result<Sealed, SealError>) -> Result<(), LayerError> {
     sealed.map(drop).map_err(|error| LayerError::Unsealed(error.to_string()))
 }
 
-/// Converts an error. Wrong padding is reported as a wrong key, because the difference would reveal something about the
-/// content.
+/// Converts an error. Wrong padding is reported as a wrong key, because the difference would reveal
+/// something about the content.
 fn open_error(error: OpenError) -> LayerError {
     match error {
         OpenError::NoKeyFits | OpenError::BadPadding => LayerError::WrongKey,

@@ -202,8 +202,8 @@ fn an_empty_frame_is_rejected() {
     assert!(matches!(refused, Err(LayerError::Malformed(_))), "{refused:?}");
 }
 
-/// An unencrypted answer counts only as a rejection if the request was encrypted, or if this node accepts only
-/// encrypted data. A long unencrypted answer is an error.
+/// An unencrypted answer counts only as a rejection if the request was encrypted, or if this node
+/// accepts only encrypted data. A long unencrypted answer is an error.
 #[test]
 fn an_unencrypted_answer_counts_only_as_a_rejection() {
     let asker = layers("", &[1], InboundLabel::Check);

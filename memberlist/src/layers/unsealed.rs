@@ -1,5 +1,5 @@
-//! Replaces encryption in builds without it: nothing is encrypted, and encrypted data is rejected with its
-//! own error.
+//! Replaces encryption in builds without it: nothing is encrypted, and encrypted data is rejected
+//! with its own error.
 
 use memberlist_protocol::wire::WireFormat;
 use memberlist_security::Label;

@@ -1,14 +1,14 @@
 //! The log of a node. Each kind of line has a rate limit, so that peers cannot fill a disk.
 //!
-//! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs the operator's
-//! attention. `error` reports a panic of the application.
+//! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs
+//! the operator's attention. `error` reports a panic of the application.
 //!
-//! A transport starts before its node, so its lines are outside the node's span. Its warnings about rejected connections
-//! have the node's address in the field `own_addr`. At the level `debug`, each stream and each exchange has an inner span
-//! with the peer's address.
+//! A transport starts before its node, so its lines are outside the node's span. Its warnings about
+//! rejected connections have the node's address in the field `own_addr`. At the level `debug`, each
+//! stream and each exchange has an inner span with the peer's address.
 //!
-//! [`RateLimitedLog`] has the driver's lines. Other modules use [`macros`], and a `RateLimit` for each kind of line that
-//! peers can cause.
+//! [`RateLimitedLog`] has the driver's lines. Other modules use [`macros`], and a `RateLimit` for
+//! each kind of line that peers can cause.
 
 pub(crate) mod macros;
 
@@ -21,7 +21,8 @@ use memberlist_transport::{RateLimit, RecvError, SendError};
 
 use self::macros::{debug, info, warn};
 
-/// Lines about joins and leaves within one interval. A cluster of a thousand nodes may join at once.
+/// Lines about joins and leaves within one interval. A cluster of a thousand nodes may join at
+/// once.
 const MEMBER_LINES: u64 = 1000;
 
 /// The log lines of a node, with a rate limit for each kind.
@@ -51,8 +52,8 @@ impl RateLimitedLog {
         }
     }
 
-    /// Logs that a join waits until this node's name is free. The join repeats its request for a while and reports
-    /// nothing else.
+    /// Logs that a join waits until this node's name is free. The join repeats its request for a
+    /// while and reports nothing else.
     pub(crate) fn join_waits(&self, refusal: &str) {
         if !refusal.starts_with(Rejection::NameNotFree.as_str()) {
             return;
@@ -81,7 +82,8 @@ impl RateLimitedLog {
         }
     }
 
-    /// Logs that a timer of this node fired `late`. `timeout` is the time for which this node waits for answers.
+    /// Logs that a timer of this node fired `late`. `timeout` is the time for which this node waits
+    /// for answers.
     pub(crate) fn stalled(&self, late: Duration, timeout: Duration) {
         if late < timeout {
             return debug!(?late, "a timer fired late");

@@ -1,8 +1,10 @@
-//! All metrics of a node: one row for each, with its description and the function that reads its value.
+//! All metrics of a node: one row for each, with its description and the function that reads its
+//! value.
 //!
-//! A new counter or gauge needs one row in [`ROWS`], and one in the manual's table. A metric that is written when something
-//! happens, such as a histogram, also needs a method of the `Meter`, and its `BUCKETS`. Tests compare [`CATALOGUE`] with the manual, the
-//! dashboard, the alerts and the agent. A value comes from a field of `Stats`, `Gauges` or `meter::Sample`.
+//! A new counter or gauge needs one row in [`ROWS`], and one in the manual's table. A metric that
+//! is written when something happens, such as a histogram, also needs a method of the `Meter`, and
+//! its `BUCKETS`. Tests compare [`CATALOGUE`] with the manual, the dashboard, the alerts and the
+//! agent. A value comes from a field of `Stats`, `Gauges` or `meter::Sample`.
 
 use std::time::SystemTime;
 

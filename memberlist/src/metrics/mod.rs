@@ -1,16 +1,17 @@
 //! Metrics of a node, for the `metrics` facade.
 //!
-//! A node writes to the global recorder that the process installed **before the node was started**, or to its
-//! own recorder. The cargo feature `metrics` supports programs with version 0.24 of the crate `metrics`. The
-//! feature `metrics-0-25` supports version 0.25 as well. Both features are on by default.
-//! [The manual](crate::guide::metrics) shows how to export the metrics.
+//! A node writes to the global recorder that the process installed **before the node was started**,
+//! or to its own recorder. The cargo feature `metrics` supports programs with version 0.24 of the
+//! crate `metrics`. The feature `metrics-0-25` supports version 0.25 as well. Both features are on
+//! by default. [The manual](crate::guide::metrics) shows how to export the metrics.
 //!
-//! [`CATALOGUE`] lists every metric. The manual has the same list as a table, with the names of the Go
-//! library.
+//! [`CATALOGUE`] lists every metric. The manual has the same list as a table, with the names of the
+//! Go library.
 //!
 //! Counters and gauges are updated when something happens at the node, at most once per
-//! [`Metrics::interval`]. There is no separate timer, but even an idle node sends probes. Histograms are
-//! recorded at once. Without the cargo feature `metrics`, this module does not exist.
+//! [`Metrics::interval`]. There is no separate timer, but even an idle node sends probes.
+//! Histograms are recorded at once. Without the cargo feature `metrics`, this module does not
+//! exist.
 //!
 //! ```
 //! use memberlist::{Config, metrics::Metrics};
@@ -43,18 +44,19 @@ pub(crate) use series::{Meter, Open, Stamp};
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Labels on all metrics of this node, such as the names of the node and its cluster. Default: none.
+    /// Labels on all metrics of this node, such as the names of the node and its cluster. Default:
+    /// none.
     ///
     /// If several nodes of one process share a recorder, they need different labels. On a metric
     /// that has its own label of the same name, such as `role`, the node's label is `node_role`.
     pub labels: Vec<(String, String)>,
-    /// A recorder of `metrics` 0.24 for this node only. Default: the global recorder at the start of the
-    /// node.
+    /// A recorder of `metrics` 0.24 for this node only. Default: the global recorder at the start
+    /// of the node.
     pub recorder: Option<Arc<dyn Recorder + Send + Sync>>,
     /// The shortest time between two updates of counters and gauges. Default: 5 s.
     ///
-    /// With an interval of zero, they are updated after everything that happens at the node. An update takes some
-    /// microseconds.
+    /// With an interval of zero, they are updated after everything that happens at the node. An
+    /// update takes some microseconds.
     pub interval: Duration,
     scope: Option<Scope>,
 }
@@ -77,11 +79,12 @@ impl Metrics {
         self
     }
 
-    /// Sets a recorder for this node only, of any version of `metrics` that a cargo feature supports.
+    /// Sets a recorder for this node only, of any version of `metrics` that a cargo feature
+    /// supports.
     ///
-    /// The node calls `scope` each time it registers or updates metrics. `scope` must call the given function within
-    /// `metrics::with_local_recorder`. For a version whose recorder `scope` does not set, the global recorder
-    /// is used. A [`recorder`](Self::recorder) takes precedence.
+    /// The node calls `scope` each time it registers or updates metrics. `scope` must call the
+    /// given function within `metrics::with_local_recorder`. For a version whose recorder `scope`
+    /// does not set, the global recorder is used. A [`recorder`](Self::recorder) takes precedence.
     ///
     /// ```
     /// use memberlist::metrics::Metrics;

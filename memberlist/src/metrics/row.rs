@@ -32,7 +32,8 @@ impl MetricKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Metric {
-    /// The name, in parts between dots. Exporters may replace the dots: Prometheus uses underscores.
+    /// The name, in parts between dots. Exporters may replace the dots: Prometheus uses
+    /// underscores.
     pub name: &'static str,
     /// The kind.
     pub kind: MetricKind,

@@ -1,14 +1,16 @@
-//! The values that a node measures outside of its state machine. They exist without the cargo feature `metrics` too.
+//! The values that a node measures outside of its state machine. They exist without the cargo
+//! feature `metrics` too.
 
 use std::time::Duration;
 
 use memberlist_protocol::{Finding, Gauges, Stats};
 
 memberlist_transport::counters! {
-    /// What a node has dropped since its start, because the application, the network or the node itself was too slow:
-    /// see [`Memberlist::drops`](crate::Memberlist::drops).
+    /// What a node has dropped since its start, because the application, the network or the node
+    /// itself was too slow: see [`Memberlist::drops`](crate::Memberlist::drops).
     ///
-    /// [`Stats::drops`](memberlist_protocol::Stats) counts received data that was invalid or over a limit.
+    /// [`Stats::drops`](memberlist_protocol::Stats) counts received data that was invalid or over a
+    /// limit.
     pub struct Drops, live: Counters {
         /// User messages from packets that the application has not read in time.
         messages,
@@ -17,15 +19,16 @@ memberlist_transport::counters! {
         user_states,
         /// Ping results that were dropped because the delegate was slow.
         ping_results,
-        /// Outgoing packets for which the network had no room. A transport may drop further packets, which it counts itself.
+        /// Outgoing packets for which the network had no room. A transport may drop further
+        /// packets, which it counts itself.
         packets,
         /// Inbound streams that were closed or rejected because of
         /// [`max_inbound_streams`](crate::Config::max_inbound_streams) or
-        /// [`max_buffered_stream_bytes`](crate::Config::max_buffered_stream_bytes). Push/pulls that were asked to retry
-        /// count in [`Stats::joins_deferred`] instead.
+        /// [`max_buffered_stream_bytes`](crate::Config::max_buffered_stream_bytes). Push/pulls that
+        /// were asked to retry count in [`Stats::joins_deferred`] instead.
         streams,
-        /// Packets that went over a stream, because they were too large for the path to the member. See
-        /// [`safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
+        /// Packets that went over a stream, because they were too large for the path to the member.
+        /// See [`safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
         rerouted,
         /// Copies of reliable messages that were not delivered a second time.
         repeated,
@@ -42,7 +45,8 @@ pub(crate) struct Sample<'a> {
     pub(crate) drops: Drops,
     /// Reliable messages that had no receipt after `stream_timeout`.
     pub(crate) messages_delayed: u64,
-    /// The number of queued commands, of queued messages, and of events that wait for the slowest subscriber.
+    /// The number of queued commands, of queued messages, and of events that wait for the slowest
+    /// subscriber.
     pub(crate) commands: usize,
     pub(crate) messages: usize,
     pub(crate) events: usize,
@@ -79,22 +83,27 @@ pub(crate) struct KeyCounts {
     allow(unreachable_pub, reason = "only this feature exports it")
 )]
 pub struct KeyringStatus {
-    /// How long the cluster has encrypted with the primary key. If neither this node nor a member has recorded its
-    /// activation, the time counts from the last change of the keyring file, or else from the start.
+    /// How long the cluster has encrypted with the primary key. If neither this node nor a member
+    /// has recorded its activation, the time counts from the last change of the keyring file, or
+    /// else from the start.
     pub primary_age: Duration,
-    /// An estimate of the messages that all members have encrypted with the primary key, which is safe for 2^32.
+    /// An estimate of the messages that all members have encrypted with the primary key, which is
+    /// safe for 2^32.
     ///
-    /// It assumes that all members send as much as this one. The mean of all members' estimates needs no such assumption.
+    /// It assumes that all members send as much as this one. The mean of all members' estimates
+    /// needs no such assumption.
     pub primary_messages: u64,
     /// Whether a restart would undo a change, because the node cannot write its keyring file, or
     /// has neither that file nor a join key.
     pub is_unsaved: bool,
     /// Why the last outside change of the keyring file is not in effect.
     pub reload_error: Option<String>,
-    /// The time until the schedule replaces the key by its age, or a grace period ends. `None` if there is neither.
+    /// The time until the schedule replaces the key by its age, or a grace period ends. `None` if
+    /// there is neither.
     pub next_step_in: Option<Duration>,
-    /// Why this node could not take a [scheduled step](crate::guide::rotation#rotate-on-a-schedule). The text names the
-    /// members that block it. Only the member that takes the step reports this.
+    /// Why this node could not take a
+    /// [scheduled step](crate::guide::rotation#rotate-on-a-schedule). The text names the members
+    /// that block it. Only the member that takes the step reports this.
     pub overdue: Option<String>,
 }
 

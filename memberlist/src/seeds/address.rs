@@ -5,7 +5,8 @@
 //! - The string before the first `/` is the expected name of the node.
 //! - The host is an IP address or a host name. An IPv6 address with a port needs brackets.
 //! - The port is a decimal number. Without one, the default port applies.
-//! - The prefixes `dns+` and `dnssrv+` before the host choose between addresses and SRV records, as in Thanos and Loki.
+//! - The prefixes `dns+` and `dnssrv+` before the host choose between addresses and SRV records, as
+//!   in Thanos and Loki.
 //!
 //! This module only parses strings. It does not resolve host names.
 
@@ -65,7 +66,8 @@ pub enum AddressError {
 impl JoinAddress {
     /// Parses `[name/]host[:port]`. White space around the string is ignored.
     ///
-    /// A host names SRV records if it begins with `dnssrv+` or an underscore. The prefix `dns+` names addresses.
+    /// A host names SRV records if it begins with `dnssrv+` or an underscore. The prefix `dns+`
+    /// names addresses.
     ///
     /// # Errors
     /// Fails if the string has another form. A host that does not exist is no error.
@@ -149,7 +151,8 @@ fn is_list(seed: &str) -> bool {
     if seed.split(',').all(|entry| entry.trim().is_empty()) {
         return false;
     }
-    // A node's name may have a comma, as in `eu,1/10.0.0.1`. A colon before the slash is the port of an earlier entry.
+    // A node's name may have a comma, as in `eu,1/10.0.0.1`. A colon before the slash is the port
+    // of an earlier entry.
     match seed.split_once('/') {
         Some((name, place)) if !name.contains(':') => place.contains(','),
         _ => seed.contains(','),
@@ -171,8 +174,8 @@ impl fmt::Display for JoinAddress {
 
 /// Returns whether the string has a port after the host.
 ///
-/// Any text after a single colon counts as a port, even if it is empty or not a number. An IPv6 address without
-/// brackets has no port.
+/// Any text after a single colon counts as a port, even if it is empty or not a number. An IPv6
+/// address without brackets has no port.
 #[doc(hidden)]
 pub fn has_port(place: &str) -> bool {
     if place.rfind('[') == Some(0) {
@@ -228,7 +231,8 @@ fn parse_port(port: &str) -> Option<u16> {
 
 /// Parses an IP address and its port, which may be missing if there is a default.
 ///
-/// Brackets may enclose any IP address, so that a template such as `[$IP]:80` works for IPv4 and IPv6.
+/// Brackets may enclose any IP address, so that a template such as `[$IP]:80` works for IPv4 and
+/// IPv6.
 #[doc(hidden)]
 pub fn parse_socket_addr(text: &str, default_port: Option<u16>) -> Option<SocketAddr> {
     let (ip, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {

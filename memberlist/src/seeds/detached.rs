@@ -1,7 +1,8 @@
 //! Runs blocking calls on threads that the runtime does not wait for.
 //!
-//! When a tokio runtime ends, it waits for its own blocking threads. A name lookup by the system cannot be cancelled,
-//! and can take 30 s. On such a thread, it would delay the exit of the program by this time.
+//! When a tokio runtime ends, it waits for its own blocking threads. A name lookup by the system
+//! cannot be cancelled, and can take 30 s. On such a thread, it would delay the exit of the program
+//! by this time.
 
 use std::io;
 use std::thread;
@@ -15,7 +16,8 @@ static PLACES: Semaphore = Semaphore::const_new(MAX_THREADS);
 
 /// Runs a call on its own thread and returns its result.
 ///
-/// If the future is dropped, the call still runs to its end. Its thread counts towards the limit until then.
+/// If the future is dropped, the call still runs to its end. Its thread counts towards the limit
+/// until then.
 ///
 /// # Errors
 /// Fails if the system starts no thread, or the call panics.

@@ -1,7 +1,7 @@
 //! Seeds, and their resolution to addresses. `handle::join` contacts the addresses.
 //!
-//! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the [`system`]'s resolver or with `dns`.
-//! Blocking lookups run on [`detached`] threads.
+//! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the
+//! [`system`]'s resolver or with `dns`. Blocking lookups run on [`detached`] threads.
 
 pub mod address;
 mod detached;
@@ -16,8 +16,8 @@ use std::net::SocketAddr;
 
 /// The seeds of a [join](crate::Memberlist::join): one address, one string, or several of either.
 ///
-/// A string is written as `[name/]host[:port]`, and may list several seeds with commas. The compiler finds `Form`, which only
-/// separates the implementations.
+/// A string is written as `[name/]host[:port]`, and may list several seeds with commas. The
+/// compiler finds `Form`, which only separates the implementations.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no list of seeds",
     note = "pass a `SocketAddr`, a `&str`, or an array, slice or `Vec` of either"

@@ -1,7 +1,7 @@
 //! Resolves a seed to addresses of possible members.
 //!
-//! Without the cargo feature `dns`, the system resolves host names. With it, this process queries the name
-//! servers itself: see [`Dns`](crate::Dns).
+//! Without the cargo feature `dns`, the system resolves host names. With it, this process queries
+//! the name servers itself: see [`Dns`](crate::Dns).
 
 use std::net::SocketAddr;
 
@@ -34,7 +34,8 @@ impl Resolver {
     /// Returns the targets of a seed. Each group is a fallback for the groups before it.
     ///
     /// # Errors
-    /// Returns a string with the reason if the seed names a service without SRV records, or its host is invalid.
+    /// Returns a string with the reason if the seed names a service without SRV records, or its
+    /// host is invalid.
     pub(crate) async fn targets(&self, seed: &JoinAddress) -> Result<Vec<Vec<Target>>, String> {
         if let Some(mistake) = mistake_in(seed) {
             return Err(mistake);
@@ -49,8 +50,8 @@ impl Resolver {
         Ok(vec![vec![target]])
     }
 
-    /// Returns the addresses of a group of targets in random order. Addresses with a higher weight tend to
-    /// come first.
+    /// Returns the addresses of a group of targets in random order. Addresses with a higher weight
+    /// tend to come first.
     ///
     /// # Errors
     /// Returns a string with the reason if there are none.

@@ -1,7 +1,8 @@
 //! Replay protection for encrypted streams.
 //!
-//! The first frame announces that the opener answers a challenge. The acceptor then sends random bytes, and acts on the
-//! request only after the opener has returned them. Releases up to 0.1.1 ignore the announcement, and make none.
+//! The first frame announces that the opener answers a challenge. The acceptor then sends random
+//! bytes, and acts on the request only after the opener has returned them. Releases up to 0.1.1
+//! ignore the announcement, and make none.
 
 use memberlist_protocol::keys::Nonce;
 use memberlist_protocol::wire::stream::StreamItem;
@@ -10,7 +11,8 @@ use rand::TryRng;
 
 use super::error::ChannelError;
 
-/// Returns whether a request needs a challenge. A ping has no effect, and a key request has its own challenge.
+/// Returns whether a request needs a challenge. A ping has no effect, and a key request has its own
+/// challenge.
 pub(crate) fn is_needed_for(request: &StreamItem) -> bool {
     !matches!(request, StreamItem::Ping { .. } | StreamItem::Request { topic: topics::KEYS, .. })
 }

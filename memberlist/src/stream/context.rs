@@ -33,7 +33,8 @@ pub(crate) struct StreamContext {
     pub(crate) sync_limits: SyncLimits,
     /// The maximum number of bytes that are read from a peer before it gets an answer.
     ///
-    /// Only a stream that gets the answer `busy` has this limit. All others are bounded by `limits` and `memory`.
+    /// Only a stream that gets the answer `busy` has this limit. All others are bounded by `limits`
+    /// and `memory`.
     pub(crate) max_question_bytes: usize,
     /// The time limit for dialling, for a small exchange, and for each part of a large one.
     pub(crate) timeout: Duration,
@@ -42,8 +43,8 @@ pub(crate) struct StreamContext {
     pub(crate) is_simulated: bool,
     /// The memory for the protocol's messages.
     pub(crate) memory: Arc<StreamMemory>,
-    /// The memory for the application's messages and requests, which can wait for a long time. The size of one
-    /// payload is set aside for requests on multiplexed streams.
+    /// The memory for the application's messages and requests, which can wait for a long time. The
+    /// size of one payload is set aside for requests on multiplexed streams.
     pub(crate) application_memory: Arc<StreamMemory>,
     pub(crate) layers: Arc<Layers>,
     pub(crate) meter: Meter,
@@ -85,7 +86,8 @@ impl StreamContext {
 
     /// Polls `work` in the context of the node's runtime.
     ///
-    /// Streams, connections and their tasks outlive a call, so they must not belong to the caller's runtime.
+    /// Streams, connections and their tasks outlive a call, so they must not belong to the caller's
+    /// runtime.
     pub(crate) fn on_own_runtime<F: Future>(
         &self,
         mut work: Pin<&mut F>,
@@ -96,7 +98,8 @@ impl StreamContext {
         })
     }
 
-    /// Returns whether the process has enough file descriptors for a stream that is not strictly needed.
+    /// Returns whether the process has enough file descriptors for a stream that is not strictly
+    /// needed.
     pub(crate) fn reserve_descriptor(&self, spare: &mut Option<Spare>) -> bool {
         if self.is_simulated {
             return true;

@@ -54,7 +54,8 @@ pub(crate) enum ChannelError {
 }
 
 impl ChannelError {
-    /// Returns whether the two nodes do not accept each other, so that another stream would fail too.
+    /// Returns whether the two nodes do not accept each other, so that another stream would fail
+    /// too.
     pub(crate) fn is_rejection(&self) -> bool {
         match self {
             Self::Refused(_) | Self::Layer(_) => true,
@@ -64,7 +65,8 @@ impl ChannelError {
         }
     }
 
-    /// Corrects the error of a stream on which the peer has answered before. Labels and keys cannot be its cause.
+    /// Corrects the error of a stream on which the peer has answered before. Labels and keys cannot
+    /// be its cause.
     pub(crate) fn after_first_answer(self) -> Self {
         let Self::Eof = self else { return self };
         let text = "the peer closed the stream; it may have shut down or crashed";

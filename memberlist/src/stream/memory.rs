@@ -1,12 +1,13 @@
 //! Limits the memory of streams. A node has one limit for the protocol and one for the application.
 //!
-//! A stream reserves memory for each part that it receives. It returns the memory when its message is
-//! delivered or merged. If several streams each held a part of the limit and waited for the rest, they would
-//! wait for ever. So one stream at a time may exceed the limit, in the order of arrival. It then returns its
-//! share of the common memory.
+//! A stream reserves memory for each part that it receives. It returns the memory when its message
+//! is delivered or merged. If several streams each held a part of the limit and waited for the
+//! rest, they would wait for ever. So one stream at a time may exceed the limit, in the order of
+//! arrival. It then returns its share of the common memory.
 //!
-//! All streams together hold at most the limit and one message. While other streams wait for memory, the
-//! stream that exceeds the limit must finish within half of `stream_timeout`. Otherwise it is ended.
+//! All streams together hold at most the limit and one message. While other streams wait for
+//! memory, the stream that exceeds the limit must finish within half of `stream_timeout`. Otherwise
+//! it is ended.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -17,7 +18,8 @@ use tokio::time::Instant;
 
 /// The memory limit of all streams, and the streams that wait for memory.
 pub(crate) struct StreamMemory {
-    /// The free part of the limit in KiB, because on 32-bit machines a semaphore counts to 2^29 only.
+    /// The free part of the limit in KiB, because on 32-bit machines a semaphore counts to 2^29
+    /// only.
     common: Arc<Semaphore>,
     /// One permit: the right to exceed the limit.
     excess: Arc<Semaphore>,
@@ -72,7 +74,8 @@ impl StreamMemory {
         if share.try_cover(self) { Some(share) } else { None }
     }
 
-    /// Returns whether the stream with this right must end, because other streams have waited too long for memory.
+    /// Returns whether the stream with this right must end, because other streams have waited too
+    /// long for memory.
     pub(crate) fn needs_back(&self, excess: &Excess) -> bool {
         let since = self.waiting().since.map(|since| since.max(excess.since));
         since.is_some_and(|since| since.elapsed() >= self.max_excess_time)
@@ -124,15 +127,16 @@ impl Share {
         }
     }
 
-    /// Waits until another limit covers the bytes of this share, and then returns the memory of the former one.
+    /// Waits until another limit covers the bytes of this share, and then returns the memory of the
+    /// former one.
     pub(crate) async fn move_to(&mut self, memory: &StreamMemory) {
         let mut moved = Self::default();
         moved.grow_to(self.bytes, memory).await;
         *self = moved;
     }
 
-    /// Returns the right to exceed the limit, if the common memory has room for the message. The caller does this when
-    /// the message is complete.
+    /// Returns the right to exceed the limit, if the common memory has room for the message. The
+    /// caller does this when the message is complete.
     pub(crate) fn release_excess(&mut self, memory: &StreamMemory) {
         if self.excess.is_some() && self.try_cover(memory) {
             self.excess = None;
@@ -147,7 +151,8 @@ impl Share {
         Self { bytes, common, excess: None }
     }
 
-    /// Returns a reference to the right to exceed the limit, which is valid as long as this share has the right.
+    /// Returns a reference to the right to exceed the limit, which is valid as long as this share
+    /// has the right.
     pub(crate) fn excess(&self) -> Weak<Excess> {
         self.excess.as_ref().map(Arc::downgrade).unwrap_or_default()
     }

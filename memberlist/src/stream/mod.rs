@@ -1,7 +1,7 @@
 //! Streams and their messages. This module has no kind of exchange; `exchange` has all of them.
 //!
-//! The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`. [`open`] starts a
-//! stream, and [`channel`] sends and receives its messages.
+//! The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
+//! [`open`] starts a stream, and [`channel`] sends and receives its messages.
 
 pub(crate) mod challenge;
 pub(crate) mod channel;

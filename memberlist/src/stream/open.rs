@@ -1,4 +1,5 @@
-//! Opens streams, reads their responses, and converts between peers and the addresses of a transport.
+//! Opens streams, reads their responses, and converts between peers and the addresses of a
+//! transport.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -54,7 +55,8 @@ impl StreamContext {
 }
 
 impl Channel {
-    /// Sends a message, and reads the peer's answer. An error message is a [`ChannelError::Refused`].
+    /// Sends a message, and reads the peer's answer. An error message is a
+    /// [`ChannelError::Refused`].
     pub(crate) async fn call(
         &mut self,
         message: MessageFrames,
@@ -104,8 +106,8 @@ pub(crate) fn body_of(
 
 /// Converts the source of a packet or stream into a peer.
 ///
-/// Returns `None` if the transport has verified a name that no member can have. Without the name, the peer
-/// would count as unverified, and could send messages in the name of any member.
+/// Returns `None` if the transport has verified a name that no member can have. Without the name,
+/// the peer would count as unverified, and could send messages in the name of any member.
 pub(crate) fn peer_of(source: &Source) -> Option<Peer> {
     let name = source.authenticated_name.as_deref().map(NodeId::new).transpose().ok()?;
     Some(Peer { name, ..Peer::from(source.addr) })

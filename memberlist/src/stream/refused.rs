@@ -8,7 +8,8 @@ use memberlist_protocol::membership::BUSY_TEXT;
 /// The retry delay in busy answers to requests other than push/pulls.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The rejection of a stream that no key opens. The peer's users read it, so "the peer" means this node.
+/// The rejection of a stream that no key opens. The peer's users read it, so "the peer" means this
+/// node.
 pub(crate) const WRONG_KEY: &str =
     "no key of the peer opens the stream; compare the keyrings (`keys list`) and labels";
 /// The rejection of a request, which the number of its topic follows.
@@ -27,8 +28,8 @@ pub(crate) enum Refused {
 impl Refused {
     /// Classifies an error string.
     ///
-    /// On an encrypted stream, a plaintext error has a prefix, since any host may have sent it. A wrong key can only be
-    /// reported that way. An unknown topic must be authentic.
+    /// On an encrypted stream, a plaintext error has a prefix, since any host may have sent it. A
+    /// wrong key can only be reported that way. An unknown topic must be authentic.
     pub(crate) fn parse(text: &str) -> Self {
         let topic = text.strip_prefix(UNKNOWN_TOPIC).or(text.strip_prefix(OLD_UNKNOWN_TOPIC));
         match topic.and_then(|topic| topic.parse().ok()) {

@@ -27,10 +27,12 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`encode`], [`decode`] and [`UserMessage::decode`] use a shorter format without names: that of the crate `bincode`,
-//! version 2, with its standard configuration. Both sides need exactly the same type:
+//! [`encode`], [`decode`] and [`UserMessage::decode`] use a shorter format without names: that of
+//! the crate `bincode`, version 2, with its standard configuration. Both sides need exactly the
+//! same type:
 //!
-//! - A new field fails in both directions, even with `#[serde(default)]`. So does `skip_serializing_if`.
+//! - A new field fails in both directions, even with `#[serde(default)]`. So does
+//!   `skip_serializing_if`.
 //! - A changed type can give a wrong value without an error: `8080_u16` decodes as `4040_i32`.
 //! - Types with `#[serde(tag)]`, `untagged` or `flatten` never decode.
 //! - A new variant at the end of an enum is safe. Older nodes get a [`DecodeError`] for it.
@@ -74,7 +76,8 @@ pub enum EncodeError {
     },
 }
 
-/// Received bytes are not the encoding of the expected type. Perhaps another application or version has sent them.
+/// Received bytes are not the encoding of the expected type. Perhaps another application or version
+/// has sent them.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{len} bytes are no valid `{type_name}`: {reason}")]
 #[non_exhaustive]

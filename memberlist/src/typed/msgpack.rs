@@ -1,4 +1,5 @@
-//! Values as MessagePack with the names of their fields. Nodes with different versions of a type can read each other.
+//! Values as MessagePack with the names of their fields. Nodes with different versions of a type
+//! can read each other.
 //!
 //! ```
 //! use memberlist::typed::msgpack;
@@ -16,15 +17,18 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Give each new field a default. Unknown fields are skipped, and a number decodes as any type that can hold it.
+//! Give each new field a default. Unknown fields are skipped, and a number decodes as any type that
+//! can hold it.
 //!
-//! Some types, such as `SocketAddr` and `IpAddr`, have a compact form and a readable form. [`encode`] writes the compact
-//! form, but inside `#[serde(tag)]`, `untagged` or `flatten`, serde reads only the readable form. For such types, use
-//! [`encode_readable`] at the sender and [`decode_readable`] at the receiver.
+//! Some types, such as `SocketAddr` and `IpAddr`, have a compact form and a readable form.
+//! [`encode`] writes the compact form, but inside `#[serde(tag)]`, `untagged` or `flatten`, serde
+//! reads only the readable form. For such types, use [`encode_readable`] at the sender and
+//! [`decode_readable`] at the receiver.
 //!
-//! To move a running cluster from [`typed::encode`](super::encode) to this format, mark the new values, for example with a
-//! prefix that no old value has: some bytes decode in both formats, to different values. Let all nodes read both formats
-//! first, and change the encoder in a second upgrade.
+//! To move a running cluster from [`typed::encode`](super::encode) to this format, mark the new
+//! values, for example with a prefix that no old value has: some bytes decode in both formats, to
+//! different values. Let all nodes read both formats first, and change the encoder in a second
+//! upgrade.
 
 use std::any::type_name;
 use std::fmt::Display;
@@ -45,15 +49,16 @@ const READABLE_HINT: &str = "if the type has an address inside `#[serde(tag)]`, 
 /// Encodes a value.
 ///
 /// # Errors
-/// Fails if the value is longer than [`MAX_VALUE_BYTES`](super::MAX_VALUE_BYTES), or its type cannot be encoded.
+/// Fails if the value is longer than [`MAX_VALUE_BYTES`](super::MAX_VALUE_BYTES), or its type
+/// cannot be encoded.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, EncodeError> {
     within_limit(rmp_serde::to_vec_named(value).map_err(unsupported::<T>)?)
 }
 
 /// Encodes a value like [`encode`], but writes addresses and similar types as strings, as in JSON.
 ///
-/// Use it for a type with an address inside `#[serde(tag)]`, `untagged` or `flatten`. Read the bytes with
-/// [`decode_readable`].
+/// Use it for a type with an address inside `#[serde(tag)]`, `untagged` or `flatten`. Read the
+/// bytes with [`decode_readable`].
 ///
 /// # Errors
 /// The same as for [`encode`].
@@ -70,7 +75,8 @@ fn unsupported<T: ?Sized>(error: rmp_serde::encode::Error) -> EncodeError {
 /// Decodes a value of [`encode`].
 ///
 /// # Errors
-/// Fails if the bytes are not exactly one value of this type, or if its maps and lists nest about 64 levels deep.
+/// Fails if the bytes are not exactly one value of this type, or if its maps and lists nest about
+/// 64 levels deep.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     check_structure::<T>(bytes)?;
     // The error of an untagged enum hides its cause, so each mismatch gets the hint.
@@ -92,7 +98,8 @@ pub fn decode_readable<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeErr
 fn check_structure<T>(bytes: &[u8]) -> Result<(), DecodeError> {
     let mut reader = rmp_serde::Deserializer::new(Cursor::new(bytes));
     reader.set_max_depth(MAX_DEPTH);
-    // The crate does not count the depth of enums. Without a type, it reads them as maps, which count.
+    // The crate does not count the depth of enums. Without a type, it reads them as maps, which
+    // count.
     IgnoredAny::deserialize(&mut reader).map_err(|cause| invalid::<T>(bytes, cause))?;
     match reader.position() {
         len if len == bytes.len() as u64 => Ok(()),

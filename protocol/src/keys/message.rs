@@ -1,7 +1,7 @@
 //! Key requests and their answers, as they are sent on a stream.
 //!
-//! A captured request could be sent again as long as its key exists. So each side proves that it is present, by
-//! repeating random bytes of the other side:
+//! A captured request could be sent again as long as its key exists. So each side proves that it is
+//! present, by repeating random bytes of the other side:
 //!
 //! 1. The asking side sends a greeting with its random bytes.
 //! 2. The answering side returns them, with a challenge of its own.
@@ -19,7 +19,8 @@ const DONE: u8 = 0;
 pub const REFUSED: u8 = 1;
 /// The status of the answer to a greeting.
 const CHALLENGE: u8 = 2;
-/// The status of an answer: the keyring was changed, but could not be saved. The body has the reason.
+/// The status of an answer: the keyring was changed, but could not be saved. The body has the
+/// reason.
 const NOT_SAVED: u8 = 3;
 
 /// Random bytes that are used only once.
@@ -43,11 +44,13 @@ const MAX_REASON_CHARS: usize = 1000;
 pub enum KeyRequest<K> {
     /// Add a key to the keyring.
     Install(K),
-    /// Encrypt with an installed key. If a revision is given, the member does so only if its key has this revision.
+    /// Encrypt with an installed key. If a revision is given, the member does so only if its key
+    /// has this revision.
     Activate(KeyId, Option<u64>),
     /// Mark a key for removal, so that it cannot be activated.
     Retire(KeyId),
-    /// Remove a key. If a revision is given, the member does so only if its key is retired and has this revision.
+    /// Remove a key. If a revision is given, the member does so only if its key is retired and has
+    /// this revision.
     Remove(KeyId, Option<u64>),
     /// Change nothing. The answer lists the keys, as every answer does.
     List,
@@ -200,7 +203,8 @@ pub struct Answering {
 }
 
 impl Answering {
-    /// Reads a greeting, and answers it with new random bytes. Returns `None` if the body is no greeting.
+    /// Reads a greeting, and answers it with new random bytes. Returns `None` if the body is no
+    /// greeting.
     pub fn new(body: &[u8], challenge: Nonce) -> Option<Self> {
         let (&kind, rest) = body.split_first()?;
         let greeting = rest.try_into().ok().filter(|_| kind == GREETING)?;
@@ -262,8 +266,8 @@ pub(super) fn read_keys(body: &[u8]) -> Option<Vec<HeldKey>> {
         matches!(len, 16 | 24 | 32).then_some(key)
     };
     let keys: Vec<HeldKey> = body.chunks(ENTRY_BYTES).map(entry).collect::<Option<_>>()?;
-    // Every keyring has one primary key. An answer without one would look like a member that encrypts with none of its
-    // keys.
+    // Every keyring has one primary key. An answer without one would look like a member that
+    // encrypts with none of its keys.
     let primaries = keys.iter().filter(|key| key.primary).count();
     let different: SortedSet<_> = keys.iter().map(|key| key.id).collect();
     let is_valid = primaries == 1 && keys.len() <= MAX_KEYS && different.len() == keys.len();

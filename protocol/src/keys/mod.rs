@@ -1,11 +1,11 @@
 //! Key requests between members, and the steps of a key rotation (`docs/WIRE.md`).
 //!
-//! Keys are opaque bytes here. The driver has the keyrings and the encryption, and accepts key requests over encrypted
-//! streams only.
+//! Keys are opaque bytes here. The driver has the keyrings and the encryption, and accepts key
+//! requests over encrypted streams only.
 //!
 //! - [`KeyRequest`]: what a member is asked to do with its keyring.
-//! - [`Asking`] and [`Answering`]: the two sides of a request. They prove to each other that no message is a repeated
-//!   recording of an earlier one.
+//! - [`Asking`] and [`Answering`]: the two sides of a request. They prove to each other that no
+//!   message is a repeated recording of an earlier one.
 //! - [`Rotation`]: decides the next step from the keys that all members have reported.
 
 mod message;
@@ -32,9 +32,10 @@ pub struct HeldKey {
     pub len: u8,
     /// Whether the member encrypts with this key.
     pub primary: bool,
-    /// Whether the key is about to be removed. The member still decrypts with it, but cannot activate it until it is
-    /// installed again.
+    /// Whether the key is about to be removed. The member still decrypts with it, but cannot
+    /// activate it until it is installed again.
     pub retired: bool,
-    /// The number of the last change of this key at the member. Installing and retiring a key are changes.
+    /// The number of the last change of this key at the member. Installing and retiring a key are
+    /// changes.
     pub revision: u64,
 }

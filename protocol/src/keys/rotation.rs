@@ -1,21 +1,23 @@
 //! Decides the next step of a rotation from the keys that every member has reported.
 //!
-//! No node sees all members at one moment. Other rotations may run at the same time, and requests of an abandoned
-//! rotation may still arrive. So the node lists the keys twice in a row before these steps:
+//! No node sees all members at one moment. Other rotations may run at the same time, and requests
+//! of an abandoned rotation may still arrive. So the node lists the keys twice in a row before
+//! these steps:
 //!
-//! - It activates a key only if both lists have it at every member, not retired, with the same revision.
+//! - It activates a key only if both lists have it at every member, not retired, with the same
+//!   revision.
 //! - It removes a key only if both lists have it retired with the same revision, or missing.
 //!
-//! Then there was a moment between the two lists at which every member had its key in this state. Each member takes the
-//! step only if its key still has that revision.
+//! Then there was a moment between the two lists at which every member had its key in this state.
+//! Each member takes the step only if its key still has that revision.
 //!
-//! So every member has the primary keys of all others, if the members received the requests. Proof: suppose that one
-//! member encrypts with a key Y, and that another member has removed Y. Let `a` be the moment before the activation,
-//! and `r` the moment before the removal.
+//! So every member has the primary keys of all others, if the members received the requests. Proof:
+//! suppose that one member encrypts with a key Y, and that another member has removed Y. Let `a` be
+//! the moment before the activation, and `r` the moment before the removal.
 //!
 //! - If `r` was before `a`, the other member had Y again at `a`. So that removal was already over.
-//! - If `r` was after `a`, the first member had retired Y at `r`. Either it did not encrypt with Y any more, or it
-//!   rejected the activation, since retiring had changed the revision.
+//! - If `r` was after `a`, the first member had retired Y at `r`. Either it did not encrypt with Y
+//!   any more, or it rejected the activation, since retiring had changed the revision.
 
 use std::collections::BTreeMap;
 
@@ -53,8 +55,8 @@ type Place = (NodeId, KeyId);
 
 /// Replaces all keys of a cluster by a new one.
 ///
-/// List the keys of all members, pass them to [`next`](Self::next), take the step, and begin again. The answers to a
-/// step count as a list if all other members were listed at the same time.
+/// List the keys of all members, pass them to [`next`](Self::next), take the step, and begin again.
+/// The answers to a step count as a list if all other members were listed at the same time.
 #[derive(Debug)]
 pub struct Rotation<K> {
     key: K,
@@ -99,7 +101,8 @@ impl<K: Clone> Rotation<K> {
     /// Returns the next step. All members must have answered.
     ///
     /// # Errors
-    /// Fails if another rotation interferes. Two rotations that revert each other's steps would never end.
+    /// Fails if another rotation interferes. Two rotations that revert each other's steps would
+    /// never end.
     pub fn next(&mut self, table: &KeyTable) -> Result<Step<K>, Unsettled> {
         let before = std::mem::replace(&mut self.seen, places(table, |_| true));
         let all = table.values().flatten().map(|held| held.id);
@@ -145,8 +148,8 @@ impl<K: Clone> Rotation<K> {
 
     /// Returns whether no other rotation is running.
     ///
-    /// A retired key shows that another rotation is close to its end. This rotation gives the other one time to remove
-    /// the key. If nothing changes, the other rotation was abandoned.
+    /// A retired key shows that another rotation is close to its end. This rotation gives the other
+    /// one time to remove the key. If nothing changes, the other rotation was abandoned.
     fn others_are_done(&mut self, table: &KeyTable) -> Result<bool, Unsettled> {
         let retired = places(table, |retired| retired);
         match self.found_retired.replace(retired.clone()) {
@@ -215,7 +218,8 @@ fn places(table: &KeyTable, wanted: impl Fn(bool) -> bool) -> SortedMap<Place, u
     places.into()
 }
 
-/// Records that these requests are sent. Fails if one of them was sent before, since another rotation has reverted it.
+/// Records that these requests are sent. Fails if one of them was sent before, since another
+/// rotation has reverted it.
 fn record_requests<T: Ord>(asked: &mut SortedSet<T>, now: SortedSet<T>) -> Result<(), Unsettled> {
     if !asked.is_disjoint(&now) {
         return Err(Unsettled);
@@ -239,13 +243,14 @@ fn primary(keys: &[HeldKey]) -> Option<KeyId> {
 
 /// Creates requests that activate the key with the listed revisions.
 ///
-/// A member without the key gets revision 0, which no key has. So the member rejects the request if it has received the
-/// key in the meantime.
+/// A member without the key gets revision 0, which no key has. So the member rejects the request if
+/// it has received the key in the meantime.
 pub fn activate<K>(key: &KeyId, table: &KeyTable) -> Requests<K> {
     with_revisions(key, table, KeyRequest::Activate)
 }
 
-/// Creates requests that remove the key with the listed revisions. Revision 0 has the same meaning as in [`activate`].
+/// Creates requests that remove the key with the listed revisions. Revision 0 has the same meaning
+/// as in [`activate`].
 pub fn remove<K>(key: &KeyId, table: &KeyTable) -> Requests<K> {
     with_revisions(key, table, KeyRequest::Remove)
 }

@@ -82,7 +82,8 @@ pub enum StateError {
         /// The size of the map after the change, in bytes.
         size: usize,
     },
-    /// The maps of all members would exceed [`Config::max_member_state_bytes`](crate::Config::max_member_state_bytes).
+    /// The maps of all members would exceed
+    /// [`Config::max_member_state_bytes`](crate::Config::max_member_state_bytes).
     #[error(
         "the state of all members would have {size} bytes; the limit is {limit}, so delete keys or raise \
          `max_member_state_bytes` on all nodes"

@@ -1,7 +1,7 @@
 //! The storage of a map: entries in their wire encoding, in immutable chunks of about 4 KiB.
 //!
-//! An entry needs only a few bytes beside its key and value. A change copies one chunk, so readers can keep earlier
-//! versions without a lock.
+//! An entry needs only a few bytes beside its key and value. A change copies one chunk, so readers
+//! can keep earlier versions without a lock.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -50,7 +50,8 @@ impl Chunk {
         member_state::entries(&self.bytes)
     }
 
-    /// Returns the encoded entries whose versions are above `since`. If all are, they form one piece, and none is parsed.
+    /// Returns the encoded entries whose versions are above `since`. If all are, they form one
+    /// piece, and none is parsed.
     pub(super) fn changes_since(&self, since: u64) -> impl Iterator<Item = &[u8]> {
         let whole = (since < self.oldest).then_some(&*self.bytes);
         let mixed = if (self.oldest..self.newest).contains(&since) { &*self.bytes } else { &[] };
@@ -66,7 +67,8 @@ fn size(entry: &Entry<'_>) -> usize {
     entry.key.len() + entry.value.map_or(0, <[u8]>::len) + ENTRY_BYTES
 }
 
-/// Returns the chunks with these entries added or replaced. The entries must be in the order of their keys.
+/// Returns the chunks with these entries added or replaced. The entries must be in the order of
+/// their keys.
 pub(super) fn merge(chunks: &[Arc<Chunk>], mut entries: &[Entry<'_>]) -> Arc<[Arc<Chunk>]> {
     let mut merged = Vec::with_capacity(chunks.len() + 1);
     let mut pending = Vec::new();
@@ -108,7 +110,8 @@ fn split(entries: &[Entry<'_>], chunks: &mut Vec<Arc<Chunk>>) {
     chunks.extend(entries.split_inclusive(is_last).map(Chunk::new));
 }
 
-/// Goes through two sorted lists, and returns for each key its item in the one list and in the other.
+/// Goes through two sorted lists, and returns for each key its item in the one list and in the
+/// other.
 pub(super) fn pair<'a, T: Copy>(
     one: impl Iterator<Item = T>,
     other: impl Iterator<Item = T>,

@@ -1,10 +1,12 @@
 //! Member state as a value: a sorted map with a version. `membership::member_state` replicates it.
 //!
-//! The owner numbers its batches, and each entry has the number of its last change. A deleted key stays as an entry
-//! without a value. So the entries above a version are exactly the changes since this version.
+//! The owner numbers its batches, and each entry has the number of its last change. A deleted key
+//! stays as an entry without a value. So the entries above a version are exactly the changes since
+//! this version.
 //!
-//! Deleted keys may use a quarter of a map's size. Above that they are removed, and the map's *floor* rises. A reader
-//! with a version below the floor gets the whole map. So no deleted key returns, and no clock is needed.
+//! Deleted keys may use a quarter of a map's size. Above that they are removed, and the map's
+//! *floor* rises. A reader with a version below the floor gets the whole map. So no deleted key
+//! returns, and no clock is needed.
 
 mod batch;
 mod chunk;
@@ -20,13 +22,14 @@ use crate::wire::member_state::{Entry, Span};
 
 /// The size in bytes that deleted keys may have in any map.
 const MIN_DELETED_BYTES: usize = 1024;
-/// In a larger map, deleted keys may have its size divided by this number. Above that, their markers are removed. A
-/// member that has missed these deletions then gets the whole map.
+/// In a larger map, deleted keys may have its size divided by this number. Above that, their
+/// markers are removed. A member that has missed these deletions then gets the whole map.
 const DELETED_DIVISOR: usize = 4;
 
 /// The keys and values that one member has published, at one version.
 ///
-/// The value never changes, and clones are cheap. The default is the empty map of a member that has published nothing.
+/// The value never changes, and clones are cheap. The default is the empty map of a member that has
+/// published nothing.
 #[derive(Clone, Default)]
 pub struct MemberState {
     version: u64,
@@ -50,7 +53,8 @@ impl MemberState {
         chunk.entries().find(|entry| entry.key == key)?.value
     }
 
-    /// Returns the value of a key as a string. Returns `None` if the key is missing, or its value is not UTF-8.
+    /// Returns the value of a key as a string. Returns `None` if the key is missing, or its value
+    /// is not UTF-8.
     pub fn get_str(&self, key: &str) -> Option<&str> {
         std::str::from_utf8(self.get(key)?).ok()
     }
@@ -80,7 +84,8 @@ impl MemberState {
         self.len() == 0
     }
 
-    /// Returns the size in bytes that counts towards the limits: keys, values, and 8 bytes for each key.
+    /// Returns the size in bytes that counts towards the limits: keys, values, and 8 bytes for each
+    /// key.
     pub fn size(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.live_bytes).sum()
     }
@@ -90,9 +95,11 @@ impl MemberState {
         self.version
     }
 
-    /// Returns the keys with a prefix whose values differ from those of `old`, in the order of the keys.
+    /// Returns the keys with a prefix whose values differ from those of `old`, in the order of the
+    /// keys.
     ///
-    /// A key that only `old` has comes with `None`. If both are versions of one map, the time depends on the changes.
+    /// A key that only `old` has comes with `None`. If both are versions of one map, the time
+    /// depends on the changes.
     pub fn changes_from<'a>(
         &'a self,
         old: &'a Self,
@@ -159,7 +166,8 @@ impl MemberState {
         Self { version: self.version, floor: self.version, chunks: chunk::merge(&[], &live) }
     }
 
-    /// Returns the span and the encoded entries that bring a reader from version `since` to this map.
+    /// Returns the span and the encoded entries that bring a reader from version `since` to this
+    /// map.
     pub(crate) fn changes_since(&self, since: u64) -> (Span, impl Iterator<Item = &[u8]>) {
         let since = if since < self.floor { 0 } else { since };
         let span = Span { since, version: self.version, floor: self.floor };

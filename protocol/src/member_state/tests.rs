@@ -82,7 +82,8 @@ proptest! {
         ..ProptestConfig::with_cases(32)
     })]
 
-    /// Readers copy from the owner and from each other. Long keys make them remove deletions at different times.
+    /// Readers copy from the owner and from each other. Long keys make them remove deletions at
+    /// different times.
     #[test]
     fn every_reader_has_a_version_of_the_owner(
         steps in prop::collection::vec(

@@ -14,8 +14,8 @@ use crate::wire::stream::RemoteRecord;
 pub trait Application {
     /// Decides whether a node may be a member.
     ///
-    /// It is called for each announcement of another node that would change something. A rejected announcement is
-    /// dropped and counted.
+    /// It is called for each announcement of another node that would change something. A rejected
+    /// announcement is dropped and counted.
     ///
     /// # Errors
     /// Returns the reason for the rejection.
@@ -26,12 +26,14 @@ pub trait Application {
 
     /// Returns the record to store for a new or changed node.
     ///
-    /// A process with many nodes, such as a simulation, can return one shared record for all its nodes.
+    /// A process with many nodes, such as a simulation, can return one shared record for all its
+    /// nodes.
     fn share(&mut self, node: Node) -> Arc<Node> {
         Arc::new(node)
     }
 
-    /// Decides whether to merge with another cluster, given all its members. Both sides of a join call it.
+    /// Decides whether to merge with another cluster, given all its members. Both sides of a join
+    /// call it.
     ///
     /// # Errors
     /// Returns the reason for the rejection.
@@ -45,64 +47,71 @@ pub trait Application {
         Bytes::new()
     }
 
-    /// Returns whether [`user_broadcasts`](Self::user_broadcasts) may have something to send. While it returns `true`,
-    /// gossip ticks continue even without updates.
+    /// Returns whether [`user_broadcasts`](Self::user_broadcasts) may have something to send. While
+    /// it returns `true`, gossip ticks continue even without updates.
     fn has_user_broadcasts(&mut self) -> bool {
         false
     }
 
     /// Returns user broadcasts for one packet.
     ///
-    /// Each broadcast uses its length plus `overhead` of the `limit`, in bytes. Broadcasts above the limit are dropped
-    /// and counted.
+    /// Each broadcast uses its length plus `overhead` of the `limit`, in bytes. Broadcasts above
+    /// the limit are dropped and counted.
     fn user_broadcasts(&mut self, overhead: usize, limit: usize) -> Vec<Bytes> {
         let _ = (overhead, limit);
         Vec::new()
     }
 
-    /// Returns whether the caller carries out [`StreamRequestKind::Watch`](crate::StreamRequestKind::Watch) and
+    /// Returns whether the caller carries out
+    /// [`StreamRequestKind::Watch`](crate::StreamRequestKind::Watch) and
     /// [`Dial`](crate::StreamRequestKind::Dial), over streams that show the end of a process.
     ///
-    /// Without it, [`crash_detection`](crate::Config::crash_detection) has no effect. The state machine calls this once.
+    /// Without it, [`crash_detection`](crate::Config::crash_detection) has no effect. The state
+    /// machine calls this once.
     fn supports_idle_streams(&self) -> bool {
         false
     }
 
-    /// Returns whether the first packet to a member costs a connection, as it does over QUIC and TCP.
+    /// Returns whether the first packet to a member costs a connection, as it does over QUIC and
+    /// TCP.
     ///
-    /// Then most packets go to a few members, which all nodes choose alike. The state machine calls this once.
+    /// Then most packets go to a few members, which all nodes choose alike. The state machine calls
+    /// this once.
     fn needs_connections(&self) -> bool {
         false
     }
 
-    /// Returns whether the caller authenticates packets with keys. In the native format, this enables
-    /// [replay protection](crate::replay). The state machine calls this once.
+    /// Returns whether the caller authenticates packets with keys. In the native format, this
+    /// enables [replay protection](crate::replay). The state machine calls this once.
     fn has_keys(&self) -> bool {
         false
     }
 
-    /// Returns the fingerprints of the keys that admit hosts. The state machine calls this once, and announces them.
+    /// Returns the fingerprints of the keys that admit hosts. The state machine calls this once,
+    /// and announces them.
     fn join_keys(&self) -> Vec<crate::keys::KeyId> {
         Vec::new()
     }
 
-    /// Returns whether only nodes of this cluster can answer, because the caller enforces a label, a key or certificates.
+    /// Returns whether only nodes of this cluster can answer, because the caller enforces a label,
+    /// a key or certificates.
     ///
-    /// Then [`check_seeds`](crate::Membership::check_seeds) also joins a seed that was replaced under another name.
+    /// Then [`check_seeds`](crate::Membership::check_seeds) also joins a seed that was replaced
+    /// under another name.
     fn identifies_cluster(&self) -> bool {
         false
     }
 
     /// Returns a number from the system's random generator.
     ///
-    /// A node whose memory was restored from a snapshot needs it for a new run id, since its own generator was restored
-    /// too. With `None`, the node uses that generator.
+    /// A node whose memory was restored from a snapshot needs it for a new run id, since its own
+    /// generator was restored too. With `None`, the node uses that generator.
     fn fresh_seed(&mut self) -> Option<u64> {
         None
     }
 
-    /// Returns whether this node may ping a member over a stream if its packets are lost. Go has the opposite setting,
-    /// `DisableTcpPingsForNode`.
+    /// Returns whether this node may ping a member over a stream if its packets are lost. Go has
+    /// the opposite setting, `DisableTcpPingsForNode`.
     fn allows_stream_ping(&mut self, node: &Node) -> bool {
         let _ = node;
         true
@@ -111,7 +120,8 @@ pub trait Application {
 
 impl Application for () {}
 
-/// Returns the record to store. The application must not change the name, since the table finds the record by it.
+/// Returns the record to store. The application must not change the name, since the table finds the
+/// record by it.
 pub(crate) fn share(app: &mut dyn Application, node: Node) -> Arc<Node> {
     let id = node.id.clone();
     let shared = app.share(node);

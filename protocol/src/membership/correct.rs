@@ -11,8 +11,8 @@
 //! | Its record has no extensions. | the complete announcement |
 //! | Another record, or a map, has another run id. | a higher incarnation |
 //!
-//! A node that has left shows no records. Whatever a received packet causes here has a limited rate, because the answer
-//! is longer than the packet, and the sender's address can be forged.
+//! A node that has left shows no records. Whatever a received packet causes here has a limited
+//! rate, because the answer is longer than the packet, and the sender's address can be forged.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,7 +28,8 @@ use crate::wire::Dialect;
 
 /// The maximum number of answers to outdated information per second.
 const MAX_ANSWERS_PER_SECOND: u32 = 32;
-/// How often a member is asked for the extensions of one incarnation. Release 0.1.0 never sends any.
+/// How often a member is asked for the extensions of one incarnation. Release 0.1.0 never sends
+/// any.
 const MAX_EXTENSION_REQUESTS: u8 = 3;
 
 /// The record that this node shows to its member. Each number is an incarnation.
@@ -66,7 +67,8 @@ impl Membership {
         }
     }
 
-    /// Answers a peer whose record of this node is outdated. The rules in `table` refute claims that are not outdated.
+    /// Answers a peer whose record of this node is outdated. The rules in `table` refute claims
+    /// that are not outdated.
     pub(crate) fn answer_claim(
         &mut self,
         from: &Peer,
@@ -110,7 +112,8 @@ impl Membership {
         is_allowed
     }
 
-    /// Works like [`allows_answer`](Self::allows_answer), but allows only one answer for each packet.
+    /// Works like [`allows_answer`](Self::allows_answer), but allows only one answer for each
+    /// packet.
     fn allows_answer_to_packet(&mut self, received: &mut Received, now: Instant) -> bool {
         if std::mem::take(&mut received.may_answer_old_update) {
             return self.allows_answer(now);
@@ -121,7 +124,8 @@ impl Membership {
 
     // ---- the occasions ------------------------------------------------------------------------
 
-    /// Sends a suspicion to the suspected member at once. This extends the buddy system of Lifeguard.
+    /// Sends a suspicion to the suspected member at once. This extends the buddy system of
+    /// Lifeguard.
     pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(suspicion) = record.suspicion() else { return };
@@ -132,8 +136,8 @@ impl Membership {
 
     /// Sends a pinging member the update that it is dead or has left, so that it can refute.
     ///
-    /// The member may have been cut off alone, or its leave message was forged. A member that really left does not
-    /// ping, and would repeat its leave message.
+    /// The member may have been cut off alone, or its leave message was forged. A member that
+    /// really left does not ping, and would repeat its leave message.
     pub(crate) fn answer_dead_member(
         &mut self,
         from: &Peer,
@@ -148,8 +152,9 @@ impl Membership {
         }
     }
 
-    /// Notes an outdated leave message that a live member has sent itself. The answer follows after the whole packet
-    /// was read, since a later message in it may show that the member has only moved.
+    /// Notes an outdated leave message that a live member has sent itself. The answer follows after
+    /// the whole packet was read, since a later message in it may show that the member has only
+    /// moved.
     pub(crate) fn note_old_leave_message(
         &self,
         from: &Peer,
@@ -165,7 +170,8 @@ impl Membership {
         }
     }
 
-    /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
+    /// Sends a member its incarnation in this node's table, so that it repeats its leave message at
+    /// that incarnation.
     pub(crate) fn answer_old_leave_message(&mut self, received: &mut Received, now: Instant) {
         if let Some((to, incarnation)) = received.old_leave.take() {
             self.show_incarnation(to, incarnation, received, now);
@@ -188,8 +194,8 @@ impl Membership {
         }
     }
 
-    /// Asks a reaped member to refute, at most once per probe interval. The reason is an outdated update about the
-    /// member, which may come from a restarted process.
+    /// Asks a reaped member to refute, at most once per probe interval. The reason is an outdated
+    /// update about the member, which may come from a restarted process.
     pub(crate) fn ask_to_refute(&mut self, name: &str, now: Instant) {
         let spacing = self.config.probe_interval.max(self.config.probe_timeout);
         let Some(tombstone) = self.members.tombstone_mut(name) else { return };
@@ -204,7 +210,8 @@ impl Membership {
     /// Sends a member the death that this node has declared, if a change of meta overtakes it.
     ///
     /// The member may have queued that change before its link failed. It must still refute the
-    /// death, which counts towards its mark (see `local::meta`). Call this before the record changes.
+    /// death, which counts towards its mark (see `local::meta`). Call this before the record
+    /// changes.
     pub(crate) fn show_overtaken_death(&mut self, announced: &Node, now: Instant) {
         let name = announced.id.as_str();
         let death = match self.members.get(name) {
@@ -233,7 +240,8 @@ impl Membership {
         }
     }
 
-    /// Sends a member the records of both its runs, since this node cannot see which one is the current run.
+    /// Sends a member the records of both its runs, since this node cannot see which one is the
+    /// current run.
     pub(crate) fn show_both_runs(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
         let (Some(position), Some(node)) = (self.members.position(alive.node), alive.to_node())
         else {
@@ -249,7 +257,8 @@ impl Membership {
         }
     }
 
-    /// Sends a live member its record, because a peer has a map of another run. Go's format can hide a restart.
+    /// Sends a live member its record, because a peer has a map of another run. Go's format can
+    /// hide a restart.
     ///
     /// Returns whether the member is live.
     pub(crate) fn show_other_run(&mut self, member: &str, now: Instant) -> bool {
@@ -277,7 +286,8 @@ impl Membership {
     }
 }
 
-/// Returns whether a member's record lacks its extensions, and this node has requests for them left.
+/// Returns whether a member's record lacks its extensions, and this node has requests for them
+/// left.
 pub(super) fn may_request_extensions(record: &Record) -> bool {
     let is_incomplete = record.node.extensions.is_empty() && record.state() == NodeState::Alive;
     is_incomplete && record.extension_requests < MAX_EXTENSION_REQUESTS

@@ -10,13 +10,13 @@ use crate::stats::Stats;
 
 /// The numbers of running operations and waiting items.
 ///
-/// All numbers have a limit, except for those of exchanges and deferred joins. These two depend on the calls to
-/// [`join`](Membership::join).
+/// All numbers have a limit, except for those of exchanges and deferred joins. These two depend on
+/// the calls to [`join`](Membership::join).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Pending {
-    /// Armed timers: at most seven for periodic work, three for member state, two for each running probe, one for each
-    /// suspected member and deferred join, and two for each ping.
+    /// Armed timers: at most seven for periodic work, three for member state, two for each running
+    /// probe, one for each suspected member and deferred join, and two for each ping.
     pub timers: usize,
     /// Pings that wait for their ack, without the ping of the running probe.
     pub pings: usize,
@@ -26,8 +26,8 @@ pub struct Pending {
     pub exchanges: usize,
     /// Joins that wait for their retry delay. They do not count as exchanges.
     pub deferred_joins: usize,
-    /// Push/pulls that are being served or merged. At most [`Config::max_push_pulls`] of them were started by other
-    /// nodes.
+    /// Push/pulls that are being served or merged. At most [`Config::max_push_pulls`] of them were
+    /// started by other nodes.
     pub merges: usize,
     /// Packets that wait for [`Membership::poll_transmit`].
     pub packets: usize,
@@ -69,13 +69,14 @@ impl Membership {
         self.members.live()
     }
 
-    /// Returns how many members are stored, dead and left ones included. Formulas use this number as the size of the
-    /// cluster.
+    /// Returns how many members are stored, dead and left ones included. Formulas use this number
+    /// as the size of the cluster.
     pub fn known_members(&self) -> usize {
         self.members.len()
     }
 
-    /// Returns the health score. 0 is healthy. The score is always below [`Config::awareness_max_multiplier`].
+    /// Returns the health score. 0 is healthy. The score is always below
+    /// [`Config::awareness_max_multiplier`].
     pub fn health_score(&self) -> u32 {
         self.prober.health_score()
     }

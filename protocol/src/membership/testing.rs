@@ -1,4 +1,5 @@
-//! Access to the state machine for conformance tests. It is not for applications and may change at any time.
+//! Access to the state machine for conformance tests. It is not for applications and may change at
+//! any time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,7 +58,8 @@ impl Membership {
 
     /// Adds these nodes as members that are alive at incarnation 1, without sending anything.
     ///
-    /// Only this node may be a member already. The result is the state of a cluster that has converged.
+    /// Only this node may be a member already. The result is the state of a cluster that has
+    /// converged.
     #[doc(hidden)]
     pub fn testing_adopt(&mut self, nodes: &[Arc<Node>], now: Instant) {
         self.adopt(nodes.len(), nodes.iter().map(|node| (node, 1)), now);
@@ -133,7 +135,8 @@ impl Membership {
         self.timers.next_suspicion()
     }
 
-    /// Ends the suspicions that are due, and does no other work. This simulates a process whose sending is blocked.
+    /// Ends the suspicions that are due, and does no other work. This simulates a process whose
+    /// sending is blocked.
     #[doc(hidden)]
     pub fn testing_expire_suspicions(&mut self, now: Instant) {
         while let Some(id) = self.timers.pop_due_suspicion(now) {

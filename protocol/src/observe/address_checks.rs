@@ -1,8 +1,9 @@
 //! Detects addresses that cannot work, and says what to change.
 //!
-//! Two typical causes: hosts with the same container bridge advertise the same address, and a node that starts
-//! without a network advertises a loopback address. Other nodes then ping themselves. A fault is reported only
-//! with evidence: this node's own address, a failed probe, or the source address of a packet.
+//! Two typical causes: hosts with the same container bridge advertise the same address, and a node
+//! that starts without a network advertises a loopback address. Other nodes then ping themselves. A
+//! fault is reported only with evidence: this node's own address, a failed probe, or the source
+//! address of a packet.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ use crate::node::{Node, NodeId, NodeState};
 
 /// The maximum number of stored nodes that advertise the address of this node.
 const MAX_SAME: usize = 8;
-/// The maximum number of stored members whose packets come from another address than the advertised one.
+/// The maximum number of stored members whose packets come from another address than the advertised
+/// one.
 const MAX_SENDERS: usize = 32;
 /// How long a node that advertises the address of this node is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
@@ -79,8 +81,9 @@ impl Membership {
 
     /// Reports an announced address that cannot work together with that of this node.
     ///
-    /// A new member with this node's own address may be outdated: its process is gone, and this node has taken over its
-    /// address. If a dead member `returns`, its process is running, so the fault is real.
+    /// A new member with this node's own address may be outdated: its process is gone, and this
+    /// node has taken over its address. If a dead member `returns`, its process is running, so the
+    /// fault is real.
     pub(crate) fn check_announced(&mut self, member: &NodeId, addr: SocketAddr, returns: bool) {
         let own = self.own_record().node.addr;
         if addr == own && returns {
@@ -94,7 +97,8 @@ impl Membership {
         }
     }
 
-    /// Records that this node's machine no longer has its address, and that no other address replaces it.
+    /// Records that this node's machine no longer has its address, and that no other address
+    /// replaces it.
     pub fn lose_advertise_addr(&mut self) {
         if !std::mem::replace(&mut self.diagnostics.addresses.is_lost, true) {
             let addr = self.own_record().node.addr;
@@ -158,7 +162,8 @@ impl Membership {
         is_silent.then_some(AddressFault::Translated { addr, from })
     }
 
-    /// Returns the fault if a running node of that name has recently advertised the address of this node.
+    /// Returns the fault if a running node of that name has recently advertised the address of this
+    /// node.
     pub(super) fn same_address(&self, name: &NodeId, now: Instant) -> Option<AddressFault> {
         let mut same = self.diagnostics.addresses.same.iter();
         let (peer, addr, at) = same.find(|(id, ..)| id == name)?;

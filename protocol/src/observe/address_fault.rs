@@ -43,8 +43,8 @@ pub enum AddressFault {
         /// That member, if its name is known.
         by: Option<NodeId>,
     },
-    /// The member's packets come from another address than the advertised one, and it does not answer at the
-    /// advertised one.
+    /// The member's packets come from another address than the advertised one, and it does not
+    /// answer at the advertised one.
     Translated {
         /// The advertised address.
         addr: SocketAddr,
@@ -65,7 +65,8 @@ pub enum AddressFault {
         /// The members.
         members: [NodeId; 2],
     },
-    /// Another node answers at the address of a seed, and nothing shows that it belongs to this cluster.
+    /// Another node answers at the address of a seed, and nothing shows that it belongs to this
+    /// cluster.
     ReplacedSeed {
         /// The address of the seed.
         addr: SocketAddr,

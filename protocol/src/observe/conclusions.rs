@@ -1,8 +1,10 @@
 //! Conclusions from the history of probes and streams.
 //!
-//! Each [`Finding`] rests on something that this node has observed, or that a named member has reported.
+//! Each [`Finding`] rests on something that this node has observed, or that a named member has
+//! reported.
 //!
-//! - A packet from a member that answers none of this node's packets means a route that is cut in one direction.
+//! - A packet from a member that answers none of this node's packets means a route that is cut in
+//!   one direction.
 //! - An answer through a relay, or over a stream only, shows which part of the route is cut.
 //! - One lost packet is no evidence. Neither is anything that happened before the failure began.
 //!
@@ -28,7 +30,8 @@ const STALL_MATTERS: Duration = Duration::from_secs(60);
 
 /// The number of probes in a row without a direct answer that one lost packet cannot explain.
 const IN_A_ROW: usize = 2;
-/// The same for probes with a single ping. At a loss of 1 %, one in six million probes begins such a row.
+/// The same for probes with a single ping. At a loss of 1 %, one in six million probes begins such
+/// a row.
 const IN_A_ROW_WITHOUT_RELAYS: usize = 4;
 
 /// A failed stream counts as a finding of this node's health for this long.
@@ -82,7 +85,8 @@ impl Membership {
         if has_relays { IN_A_ROW } else { IN_A_ROW_WITHOUT_RELAYS }
     }
 
-    /// Returns whether only streams have answered the latest probes of this member, or of all members.
+    /// Returns whether only streams have answered the latest probes of this member, or of all
+    /// members.
     pub(crate) fn loses_packets(&self, name: &NodeId) -> bool {
         // In a large cluster, the history may have only one probe of each member.
         let probes = self.diagnostics.history.probes();
@@ -90,7 +94,8 @@ impl Membership {
         of_all.max(self.stream_only_probes(name)) >= self.conclusive_probes()
     }
 
-    /// Returns whether only packets reach a member. A further failed stream does not end that, but a failed probe does.
+    /// Returns whether only packets reach a member. A further failed stream does not end that, but
+    /// a failed probe does.
     pub(super) fn has_blocked_streams(&self, name: &NodeId, now: Instant) -> bool {
         let history = &self.diagnostics.history;
         let still_answers = history.last_probe(name).is_some_and(|probe| probe.outcome.is_direct());
@@ -107,7 +112,8 @@ impl Membership {
         (last.state == NodeState::Dead).then_some(Finding::LostAllMembers { failed })
     }
 
-    /// Returns the faults of this node during the probe `at`, or its recent faults if `at` is `None`.
+    /// Returns the faults of this node during the probe `at`, or its recent faults if `at` is
+    /// `None`.
     pub(super) fn own_findings(&self, at: Option<&ProbeRecord>, now: Instant) -> Vec<Finding> {
         let ago = |at: Instant| now.saturating_duration_since(at);
         let mut findings: Vec<Finding> = self.cut_off(now).into_iter().collect();
@@ -121,8 +127,8 @@ impl Membership {
         findings
     }
 
-    /// Returns a finding if this node seems to be cut off. At least two members must be silent, since one alone may be
-    /// down.
+    /// Returns a finding if this node seems to be cut off. At least two members must be silent,
+    /// since one alone may be down.
     fn cut_off(&self, now: Instant) -> Option<Finding> {
         let last = self.diagnostics.history.last_packet;
         let unanswered = |probe: &ProbeRecord| {
@@ -163,7 +169,8 @@ impl Membership {
         relays.filter(|relay| !relay.nacked).map(|relay| relay.relay.as_str())
     }
 
-    /// Returns whether the member's host refused a stream after that probe was sent. If so, both directions work.
+    /// Returns whether the member's host refused a stream after that probe was sent. If so, both
+    /// directions work.
     fn is_refused(&self, node: &NodeId, probe: &ProbeRecord) -> bool {
         let stream = self.diagnostics.history.stream_with(node.as_str());
         stream.is_some_and(|stream| stream.refused && stream.at >= probe.sent_at)
@@ -204,7 +211,8 @@ fn is_stream_only(probe: &ProbeRecord) -> bool {
 
 /// Returns whether the process was stalled while that probe ran.
 fn overlaps(stall: &Stall, probe: &ProbeRecord) -> bool {
-    // Subtracting a duration from an `Instant` can fail, since the clock may have started too recently.
+    // Subtracting a duration from an `Instant` can fail, since the clock may have started too
+    // recently.
     stall.ended >= probe.sent_at
         && stall.ended.saturating_duration_since(probe.ended_at) <= stall.late
 }
@@ -260,8 +268,8 @@ fn answers_late(of: &Explanation) -> Option<Duration> {
     newest.late_ack.or_else(before)
 }
 
-/// Returns when the last packet of the member arrived, if the member had stopped answering probes before. The packet
-/// was no answer to a probe, since an answer would have ended the probe.
+/// Returns when the last packet of the member arrived, if the member had stopped answering probes
+/// before. The packet was no answer to a probe, since an answer would have ended the probe.
 fn received_meanwhile(probe: &ProbeRecord, of: &Explanation) -> Option<Instant> {
     let in_a_row = of.probes.iter().take_while(|probe| !probe.outcome.is_direct()).count();
     let certain = match &probe.outcome {
@@ -277,7 +285,8 @@ fn received_meanwhile(probe: &ProbeRecord, of: &Explanation) -> Option<Instant> 
     of.heard.filter(|heard| *heard > since && (certain || in_a_row >= IN_A_ROW))
 }
 
-/// Returns when the suspicion of the member began, as far as other members have reported it to this node.
+/// Returns when the suspicion of the member began, as far as other members have reported it to this
+/// node.
 fn suspected_since(of: &Explanation) -> Option<Instant> {
     let ended = death(of).and_then(|death| death.suspicion.as_ref()).map(|s| s.began);
     of.suspicion.as_ref().map(|suspicion| suspicion.began).or(ended)
@@ -291,8 +300,8 @@ fn nacks(failed: &FailedProbe) -> usize {
     failed.relays.iter().filter(|relay| relay.nacked).count()
 }
 
-/// Returns a finding if a stream failed, and the member answered packets before and after it. Both answers
-/// must come from the same process, and no probe between them may have failed.
+/// Returns a finding if a stream failed, and the member answered packets before and after it. Both
+/// answers must come from the same process, and no probe between them may have failed.
 fn packets_only(of: &Explanation) -> Option<Finding> {
     let (member, stream) = (of.member.as_ref()?, of.stream.as_ref()?);
     let error = stream.error.as_ref()?;
@@ -308,8 +317,8 @@ fn packets_only(of: &Explanation) -> Option<Finding> {
     shown.then(|| Finding::PacketsOnly { error: error.clone(), refused: stream.refused })
 }
 
-/// Returns a finding if the member answered this node after other members had begun to suspect it. An earlier
-/// answer proves nothing, since the member may have stopped since.
+/// Returns a finding if the member answered this node after other members had begun to suspect it.
+/// An earlier answer proves nothing, since the member may have stopped since.
 fn answers_here(of: &Explanation, own: &NodeId) -> Option<Finding> {
     let probe = of.probes.first().filter(|probe| probe.outcome.is_answered())?;
     let death = death(of).filter(|death| !death.left);

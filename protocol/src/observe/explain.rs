@@ -24,7 +24,8 @@ const PROBES_IN_WORDS: usize = 6;
 pub struct Explanation {
     /// The member's name.
     pub name: NodeId,
-    /// The time of the request. All other times are earlier, unless their documentation says otherwise.
+    /// The time of the request. All other times are earlier, unless their documentation says
+    /// otherwise.
     pub asked_at: Instant,
     /// Whether the member is this node itself.
     pub own: bool,
@@ -36,7 +37,8 @@ pub struct Explanation {
     pub heard: Option<Instant>,
     /// The last round trip of a direct ping by this node.
     pub rtt: Option<Duration>,
-    /// This node's probes of the member, newest first. The last 128 probes of all members are stored.
+    /// This node's probes of the member, newest first. The last 128 probes of all members are
+    /// stored.
     pub probes: Vec<ProbeRecord>,
     /// The last stream between the member and this node, if it is still stored.
     pub stream: Option<StreamRecord>,
@@ -54,12 +56,13 @@ pub struct Explanation {
 pub struct SuspicionStatus {
     /// When this node began to suspect the member.
     pub began: Instant,
-    /// The suspecting members. The first one raised the suspicion, the others confirmed it independently.
+    /// The suspecting members. The first one raised the suspicion, the others confirmed it
+    /// independently.
     pub suspected_by: Vec<NodeId>,
     /// How many confirmations shorten the timeout to its minimum.
     pub confirmations_wanted: u32,
-    /// When the member is declared dead unless it refutes. This time is in the future, and each confirmation makes it
-    /// earlier.
+    /// When the member is declared dead unless it refutes. This time is in the future, and each
+    /// confirmation makes it earlier.
     pub ends_at: Instant,
 }
 
@@ -204,10 +207,11 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns whether the score is 0, and this node has a stable contact with its members and has their member state.
+    /// Returns whether the score is 0, and this node has a stable contact with its members and has
+    /// their member state.
     ///
-    /// The score alone can be 0 at a node that has lost all members, or that the others keep declaring dead. The result
-    /// is `false` in these cases:
+    /// The score alone can be 0 at a node that has lost all members, or that the others keep
+    /// declaring dead. The result is `false` in these cases:
     ///
     /// - The node is degraded.
     /// - The node is isolated, receives no packets, or has lost all its members.
@@ -265,8 +269,8 @@ impl fmt::Display for Health {
 }
 
 impl Membership {
-    /// Explains why a member is in its state, or why a node was rejected in the last ten minutes. Returns `None`
-    /// if the name is unknown.
+    /// Explains why a member is in its state, or why a node was rejected in the last ten minutes.
+    /// Returns `None` if the name is unknown.
     pub fn explain(&self, name: &str, now: Instant) -> Option<Explanation> {
         let record = self.members.get(name);
         let tombstone = self.tombstone(name);

@@ -13,13 +13,14 @@ use crate::printable::Shown;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Finding {
-    /// This node is cut off: its probes get no packet in answer, and no packet arrives from any member.
+    /// This node is cut off: its probes get no packet in answer, and no packet arrives from any
+    /// member.
     NothingArrives {
         /// How long ago the last packet arrived. `None` if no packet has ever arrived.
         last: Option<Duration>,
     },
-    /// This node is cut off, or the member is down. Its probes get no packet in answer, and no packet arrives from
-    /// any member, but only one member was probed.
+    /// This node is cut off, or the member is down. Its probes get no packet in answer, and no
+    /// packet arrives from any member, but only one member was probed.
     OnlyOneAsked {
         /// The member that was probed.
         node: NodeId,
@@ -33,8 +34,8 @@ pub enum Finding {
         /// How long ago it ended.
         ago: Duration,
     },
-    /// The member's packets arrive, but the member answers none of this node's packets. The route to the member is cut,
-    /// but the route back is not.
+    /// The member's packets arrive, but the member answers none of this node's packets. The route
+    /// to the member is cut, but the route back is not.
     OneWay {
         /// How long ago its last packet arrived.
         heard: Duration,
@@ -60,7 +61,8 @@ pub enum Finding {
         /// Whether the member's host refused the stream. If not, the route for streams is blocked.
         refused: bool,
     },
-    /// Packets above this size in bytes are lost on the way to the member. They are sent over streams.
+    /// Packets above this size in bytes are lost on the way to the member. They are sent over
+    /// streams.
     LosesLargePackets(usize),
     /// The network refused to send packets to the member.
     CannotSend,
@@ -101,14 +103,16 @@ pub enum Finding {
         /// The number of failed members that are still stored.
         failed: usize,
     },
-    /// Other members keep suspecting this node, or declaring it dead. So it is not [steady](crate::Member::is_steady).
+    /// Other members keep suspecting this node, or declaring it dead. So it is not
+    /// [steady](crate::Member::is_steady).
     OftenSuspected {
         /// The number of refutations. At most 16 are counted.
         times: usize,
         /// The period of the count.
         within: Duration,
     },
-    /// This node and a member cannot decrypt each other's data. The text names the member's address and the key.
+    /// This node and a member cannot decrypt each other's data. The text names the member's address
+    /// and the key.
     WrongKey(Box<str>),
     /// A certificate is invalid or was rejected. The text has the reason.
     Certificate(Box<str>),
@@ -116,7 +120,8 @@ pub enum Finding {
     PacketsBlocked(NodeId),
     /// This member answers packets, but this node's streams to it fail.
     StreamsBlocked(NodeId),
-    /// Another running process has this node's name, and keeps it. This node is silent until that process is gone.
+    /// Another running process has this node's name, and keeps it. This node is silent until that
+    /// process is gone.
     NameLost {
         /// The address of that process.
         owner: SocketAddr,
@@ -129,7 +134,8 @@ pub enum Finding {
         /// The number of such members.
         count: usize,
     },
-    /// Members have announced changes of their member state, but no pull has brought the changes for 30 s.
+    /// Members have announced changes of their member state, but no pull has brought the changes
+    /// for 30 s.
     MemberStateMissing {
         /// A member whose map is missing or outdated here.
         node: NodeId,
@@ -138,10 +144,11 @@ pub enum Finding {
         /// For how long this node has lacked that member's change.
         lasted: Duration,
     },
-    /// This node is alone, and a seed has rejected its last join. The text names the seed and the reason.
+    /// This node is alone, and a seed has rejected its last join. The text names the seed and the
+    /// reason.
     JoinRejected(Box<str>),
-    /// An automatic step of the key rotation is blocked or late. The text names the cause. The node stays
-    /// healthy.
+    /// An automatic step of the key rotation is blocked or late. The text names the cause. The node
+    /// stays healthy.
     RotationOverdue(Box<str>),
     /// Live members have join keys, but none in common with this node. The node stays healthy.
     NoCommonJoinKey {
@@ -150,12 +157,15 @@ pub enum Finding {
         /// Their number.
         count: usize,
     },
-    /// This node is alone, and its seeds have not answered for some time. The text names their addresses.
+    /// This node is alone, and its seeds have not answered for some time. The text names their
+    /// addresses.
     SeedsUnreachable(Box<str>),
-    /// This node is alone, and none of its seeds can ever have an address. The text names the mistakes.
+    /// This node is alone, and none of its seeds can ever have an address. The text names the
+    /// mistakes.
     InvalidSeeds(Box<str>),
     /// The application's state is too large for a peer, so joins and push/pulls fail. This does
-    /// not make a member unhealthy, since all replicas of such a state would become unready together.
+    /// not make a member unhealthy, since all replicas of such a state would become unready
+    /// together.
     ApplicationStateTooLarge {
         /// The size of the state in bytes.
         len: usize,
@@ -165,7 +175,8 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// Returns whether the finding blames the network. A wrong key or certificate has the same symptoms.
+    /// Returns whether the finding blames the network. A wrong key or certificate has the same
+    /// symptoms.
     pub fn blames_network(&self) -> bool {
         matches!(
             self,

@@ -1,7 +1,7 @@
 //! Sizes and counts at one moment, for dashboards.
 //!
-//! Counters are in [`Stats`](crate::Stats). Each request reads all member records and queue entries once, so
-//! limit requests to a few each second.
+//! Counters are in [`Stats`](crate::Stats). Each request reads all member records and queue entries
+//! once, so limit requests to a few each second.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +38,8 @@ pub struct Gauges {
     pub user_broadcasts: QueueGauge,
     /// Operations that are running.
     pub pending: Pending,
-    /// How long no member has shown the same view as this node. Zero if a member has, or if none was asked.
+    /// How long no member has shown the same view as this node. Zero if a member has, or if none
+    /// was asked.
     pub view_unconfirmed: Duration,
     /// The size of the member state of all live members, in bytes.
     pub member_state_bytes: usize,

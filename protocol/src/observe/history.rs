@@ -1,9 +1,9 @@
 //! The recent history of one node: probes, streams, health changes and stalls.
 //!
-//! The methods `explain` and `health` read the history. No protocol decision depends on it. Each list has a fixed size,
-//! and drops its oldest entry first. Explanations also show two facts of the member table: a member's last round trip,
-//! and the time of its last packet, which the selection of peers uses too. Go `memberlist` has no such history, so its
-//! users read logs.
+//! The methods `explain` and `health` read the history. No protocol decision depends on it. Each
+//! list has a fixed size, and drops its oldest entry first. Explanations also show two facts of the
+//! member table: a member's last round trip, and the time of its last packet, which the selection
+//! of peers uses too. Go `memberlist` has no such history, so its users read logs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -37,7 +37,8 @@ pub struct ProbeRecord {
     pub incarnation: u32,
     /// How the probe ended.
     pub outcome: ProbeOutcome,
-    /// How long the member's answer to the direct ping took, if it arrived after the end of the probe.
+    /// How long the member's answer to the direct ping took, if it arrived after the end of the
+    /// probe.
     pub late_ack: Option<Duration>,
 }
 
@@ -45,13 +46,15 @@ pub struct ProbeRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ProbeOutcome {
-    /// The direct ping was answered after this time, within [`probe_timeout`](crate::Config::probe_timeout).
+    /// The direct ping was answered after this time, within
+    /// [`probe_timeout`](crate::Config::probe_timeout).
     Direct(Duration),
     /// The direct ping was answered after this time. Relays had already been asked.
     Late(Duration),
     /// A relay forwarded the answer. This node's packets to the member, or its answers, were lost.
     Relayed {
-        /// The relay's name. If the answer came from an address that is not a relay's, the address is given instead.
+        /// The relay's name. If the answer came from an address that is not a relay's, the address
+        /// is given instead.
         by: String,
     },
     /// The member answered over a stream only.
@@ -130,10 +133,11 @@ pub struct HealthChange {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum HealthCause {
-    /// A probed member answered. The score falls by 1, unless the answer was too slow for the lower score.
+    /// A probed member answered. The score falls by 1, unless the answer was too slow for the lower
+    /// score.
     Answered(NodeId),
-    /// A probed member did not answer. The score rises by 1 for each relay that sent neither an ack nor a nack, or
-    /// by 1 if no relay supports nacks.
+    /// A probed member did not answer. The score rises by 1 for each relay that sent neither an ack
+    /// nor a nack, or by 1 if no relay supports nacks.
     Unanswered {
         /// The member.
         node: NodeId,
@@ -149,7 +153,8 @@ pub enum HealthCause {
     },
     /// A member answered after a time in which none did.
     Reconnected,
-    /// A member needed this time to answer a degraded node. The score rises until a probe leaves time for such answers.
+    /// A member needed this time to answer a degraded node. The score rises until a probe leaves
+    /// time for such answers.
     SlowNetwork(Duration),
 }
 
@@ -287,7 +292,8 @@ impl Diagnostics {
         self.history.last_packet
     }
 
-    /// Stores the time of an ack that no running probe waits for, if it answers a probe that has ended.
+    /// Stores the time of an ack that no running probe waits for, if it answers a probe that has
+    /// ended.
     pub(crate) fn note_late_ack(&mut self, from: &Peer, sequence: u32, now: Instant) {
         let mut notes = self.history.probes.iter_mut().rev();
         let Some(note) = notes.find(|note| note.sequence == sequence) else {
@@ -303,7 +309,8 @@ impl Diagnostics {
 }
 
 impl Membership {
-    /// Records that this process did its last work too late, by the time `late`. It was stopped, or had no CPU time.
+    /// Records that this process did its last work too late, by the time `late`. It was stopped, or
+    /// had no CPU time.
     ///
     /// This only affects [`explain`](Self::explain), [`health`](Self::health) and the counter.
     pub fn handle_stall(&mut self, late: Duration, now: Instant) {

@@ -1,7 +1,7 @@
 //! What a node observes about itself and other members, for its operator.
 //!
-//! [`Diagnostics`] owns the recent history, and the evidence about addresses. Invariant: each list has a fixed size, and
-//! no protocol decision reads one of them.
+//! [`Diagnostics`] owns the recent history, and the evidence about addresses. Invariant: each list
+//! has a fixed size, and no protocol decision reads one of them.
 //!
 //! | module | contents |
 //! |---|---|

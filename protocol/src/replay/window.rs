@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 /// How long a packet is accepted after a later one has overtaken it.
 pub(super) const MAX_REORDERING: Duration = Duration::from_secs(10);
-/// The maximum number of gaps. Above that, the oldest gap is closed, and its packets count as replays if they still
-/// arrive.
+/// The maximum number of gaps. Above that, the oldest gap is closed, and its packets count as
+/// replays if they still arrive.
 const MAX_GAPS: usize = 256;
 
 /// The highest counter, and the gaps below it. A sender without loss needs no heap memory.

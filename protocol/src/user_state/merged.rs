@@ -6,7 +6,8 @@ use super::Digest;
 use crate::node::NodeId;
 use crate::sorted::SortedMap;
 
-/// The maximum number of peers whose digest is stored. A peer whose digest was removed sends its state again.
+/// The maximum number of peers whose digest is stored. A peer whose digest was removed sends its
+/// state again.
 const MAX_PEERS: usize = 4096;
 
 /// The digests of the last merged state of each peer. If there are too many, the oldest is removed.
@@ -46,9 +47,9 @@ impl MergedStates {
 
     /// Records that the application has received a state that arrived with a push/pull.
     ///
-    /// The digest of the former state is removed at once. Pass the result to [`complete`](Self::complete) when there is
-    /// time to compute the new one. No digest is stored for the state of a join, because an application may use less of
-    /// it than of other states.
+    /// The digest of the former state is removed at once. Pass the result to
+    /// [`complete`](Self::complete) when there is time to compute the new one. No digest is stored
+    /// for the state of a join, because an application may use less of it than of other states.
     pub fn insert_pushed(&mut self, from: &NodeId, join: bool) -> Option<Pending> {
         if join {
             self.forget(from);
@@ -65,7 +66,8 @@ impl MergedStates {
         }
     }
 
-    /// Removes the digest of a peer whose state the application could not use, so that the state arrives again.
+    /// Removes the digest of a peer whose state the application could not use, so that the state
+    /// arrives again.
     pub fn forget(&mut self, from: &NodeId) {
         if let Some(old) = self.digests.remove(from) {
             self.order.remove(&old.number);

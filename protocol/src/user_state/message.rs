@@ -16,7 +16,8 @@ const DIGEST_KEY: &[u8; 16] = b"memberlist state";
 pub struct Digest([u8; 16]);
 
 impl Digest {
-    /// Returns the digest of a state. Returns `None` if the state is empty, since it then counts as missing.
+    /// Returns the digest of a state. Returns `None` if the state is empty, since it then counts as
+    /// missing.
     pub fn of(state: &[u8]) -> Option<Self> {
         let digest = || Self(SipHasher13::new_with_key(DIGEST_KEY).hash(state).as_bytes());
         (!state.is_empty()).then(digest)
@@ -70,7 +71,8 @@ impl Question {
 
 /// The answer to the first request.
 ///
-/// A state that follows is a separate response. So each side's state may have the full length of a body.
+/// A state that follows is a separate response. So each side's state may have the full length of a
+/// body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Answer {
     /// Whether the receiver of the request needs the sender's state.
@@ -82,8 +84,8 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Creates the answer of a node. `own` is the digest of its state. `held` is the digest of the last state that it
-    /// has merged from the sender.
+    /// Creates the answer of a node. `own` is the digest of its state. `held` is the digest of the
+    /// last state that it has merged from the sender.
     pub(super) fn to(question: &Question, own: Option<Digest>, held: Option<Digest>) -> Self {
         Self {
             wanted: is_wanted(question.own, own, held),
@@ -114,8 +116,8 @@ impl Answer {
     }
 }
 
-/// Returns whether a node needs a state. `own` is the digest of the node's own state, and `held` that of the last state
-/// that it has merged from the peer.
+/// Returns whether a node needs a state. `own` is the digest of the node's own state, and `held`
+/// that of the last state that it has merged from the peer.
 fn is_wanted(state: Option<Digest>, own: Option<Digest>, held: Option<Digest>) -> bool {
     state.is_some() && state != own && state != held
 }

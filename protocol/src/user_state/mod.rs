@@ -1,12 +1,14 @@
 //! Exchanges the applications' states, if they have changed (`docs/WIRE.md`).
 //!
-//! A push/pull transfers the application's state together with the members. Delta syncs compare digests of the members
-//! instead, and this module does the same with the application's state. Each side sends the digest of its state. It
-//! sends the state itself only if the peer has neither merged it already nor has an equal state. If nothing has
-//! changed, an exchange has two short messages.
+//! A push/pull transfers the application's state together with the members. Delta syncs compare
+//! digests of the members instead, and this module does the same with the application's state. Each
+//! side sends the digest of its state. It sends the state itself only if the peer has neither
+//! merged it already nor has an equal state. If nothing has changed, an exchange has two short
+//! messages.
 //!
-//! The side that starts an exchange has a [`Request`], and the other side creates a [`Reply`]. Both contain the bodies
-//! to send. The driver carries them over one stream, and keeps the last merged state of each peer in [`MergedStates`]:
+//! The side that starts an exchange has a [`Request`], and the other side creates a [`Reply`]. Both
+//! contain the bodies to send. The driver carries them over one stream, and keeps the last merged
+//! state of each peer in [`MergedStates`]:
 //!
 //! ```
 //! use bytes::Bytes;
@@ -26,13 +28,14 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Invariant: the stored digest of a peer belongs to the last state of the peer that this node's application received.
-//! This node computes the digest itself. If the application could not receive a state, no digest is stored, and the
-//! state arrives again.
+//! Invariant: the stored digest of a peer belongs to the last state of the peer that this node's
+//! application received. This node computes the digest itself. If the application could not receive
+//! a state, no digest is stored, and the state arrives again.
 //!
-//! Two states with the same digest count as equal. If a changed state has the digest of the former one, the change is
-//! only noticed at the next change or full push/pull. The key of the digest is public, so a peer that controls the
-//! content may be able to construct such a pair. The digest is no signature.
+//! Two states with the same digest count as equal. If a changed state has the digest of the former
+//! one, the change is only noticed at the next change or full push/pull. The key of the digest is
+//! public, so a peer that controls the content may be able to construct such a pair. The digest is
+//! no signature.
 
 mod merged;
 mod message;
@@ -55,7 +58,8 @@ pub struct Request {
 /// The steps after the answer to the first request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Next {
-    /// The digest of the peer's state, which arrives in a second response. `None` if no state follows.
+    /// The digest of the peer's state, which arrives in a second response. `None` if no state
+    /// follows.
     pub follows: Option<Digest>,
     /// The state that the peer needs, for a second request. Its response is empty.
     pub wanted: Option<Bytes>,
@@ -74,8 +78,8 @@ pub enum AnswerError {
 }
 
 impl Request {
-    /// Starts an exchange from one node to another. `merged` is the digest of the last state that was merged from that
-    /// peer.
+    /// Starts an exchange from one node to another. `merged` is the digest of the last state that
+    /// was merged from that peer.
     ///
     /// Returns `None` if the state is empty. A member with a state starts the exchange itself.
     pub fn new(from: NodeId, to: NodeId, state: Bytes, merged: Option<Digest>) -> Option<Self> {
@@ -109,14 +113,14 @@ pub struct Reply {
     pub answer: Bytes,
     /// The state of this node for a second response, if the peer needs it.
     pub state: Option<Bytes>,
-    /// The digest of the peer's state, if this node needs it. The state arrives in a second request, which gets an empty
-    /// response.
+    /// The digest of the peer's state, if this node needs it. The state arrives in a second
+    /// request, which gets an empty response.
     pub wanted: Option<Digest>,
 }
 
 impl Reply {
-    /// Answers a question with the state of this node. `merged` is the digest of the last state that was merged from
-    /// that peer.
+    /// Answers a question with the state of this node. `merged` is the digest of the last state
+    /// that was merged from that peer.
     pub fn new(question: &Question, state: Bytes, merged: Option<Digest>) -> Self {
         let answer = Answer::to(question, Digest::of(&state), merged);
         Self {

@@ -1,4 +1,5 @@
-//! The checksum of a packet: CRC-32 with the IEEE polynomial, as in Ethernet, gzip and Go's `hash/crc32`.
+//! The checksum of a packet: CRC-32 with the IEEE polynomial, as in Ethernet, gzip and Go's
+//! `hash/crc32`.
 //!
 //! It detects damage, not attacks. Encrypted packets are authenticated instead.
 

@@ -1,9 +1,9 @@
-//! Compression of whole packets and of the bodies of stream frames: LZ4 blocks in the raw block format, without a
-//! frame.
+//! Compression of whole packets and of the bodies of stream frames: LZ4 blocks in the raw block
+//! format, without a frame.
 //!
-//! Compressed content is `length | block`. `length` is the size of the decompressed content in LEB128. Content is
-//! compressed only if it has at least [`MIN_BYTES`] and becomes shorter. A reader allocates at most its limit, and at
-//! most the memory that the block could fill.
+//! Compressed content is `length | block`. `length` is the size of the decompressed content in
+//! LEB128. Content is compressed only if it has at least [`MIN_BYTES`] and becomes shorter. A
+//! reader allocates at most its limit, and at most the memory that the block could fill.
 
 use super::native::{length_bytes, take_length};
 

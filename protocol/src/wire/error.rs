@@ -1,4 +1,5 @@
-//! Errors in received packets and streams. Each one has the `reason` under which the drop is counted.
+//! Errors in received packets and streams. Each one has the `reason` under which the drop is
+//! counted.
 
 use std::fmt;
 
@@ -106,7 +107,8 @@ pub enum StreamError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// A message, or the application's bytes in it, exceeds its limit in [`StreamLimits`](super::stream::StreamLimits).
+    /// A message, or the application's bytes in it, exceeds its limit in
+    /// [`StreamLimits`](super::stream::StreamLimits).
     #[error("a message has {len} bytes or more; the limit is {limit}")]
     MessageTooLarge {
         /// The received or announced length in bytes.
@@ -163,7 +165,8 @@ impl StreamError {
     }
 }
 
-/// The message types of Go `memberlist` by number. The type is the first byte of a packet or stream.
+/// The message types of Go `memberlist` by number. The type is the first byte of a packet or
+/// stream.
 const HASHICORP_TYPES: [&str; 14] = [
     "ping",
     "indirect ping",

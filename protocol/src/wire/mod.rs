@@ -34,7 +34,8 @@ use crate::message::Message;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[non_exhaustive]
 pub enum WireFormat {
-    /// The native format of this library: extensible, with a version. The bodies are encoded like bincode's.
+    /// The native format of this library: extensible, with a version. The bodies are encoded like
+    /// bincode's.
     #[default]
     Native,
     /// The format of HashiCorp's Go `memberlist`, which Serf, Consul and Nomad use for gossip.
@@ -79,7 +80,8 @@ impl WireFormat {
         self == Self::Mixed
     }
 
-    /// Returns the format of data that starts with this byte. Returns `None` if this node does not read the format.
+    /// Returns the format of data that starts with this byte. Returns `None` if this node does not
+    /// read the format.
     pub fn dialect_of(self, first: u8) -> Option<Dialect> {
         Dialect::of(first).filter(|dialect| self.reads(*dialect))
     }
@@ -89,7 +91,8 @@ impl Dialect {
     /// The bytes of a compound in Go's format before the lengths of its parts.
     const COMPOUND_BYTES: usize = hashicorp::COMPOUND_BYTES;
 
-    /// Returns the format of data that starts with this byte. Returns `None` if neither format starts with it.
+    /// Returns the format of data that starts with this byte. Returns `None` if neither format
+    /// starts with it.
     pub fn of(first: u8) -> Option<Self> {
         match first {
             native::MAGIC => Some(Self::Native),
@@ -101,13 +104,14 @@ impl Dialect {
 
     /// Appends one message as a part of a packet.
     ///
-    /// Nothing is appended if the format does not have the message, or if its body has 4 GiB or more.
+    /// Nothing is appended if the format does not have the message, or if its body has 4 GiB or
+    /// more.
     pub fn encode(self, message: &Message<'_>, out: &mut Vec<u8>) {
         self.encode_within(message, usize::MAX, out);
     }
 
-    /// Appends one message as a part of a packet, if `out` then has at most `limit` bytes. Otherwise returns `false`,
-    /// without a change.
+    /// Appends one message as a part of a packet, if `out` then has at most `limit` bytes.
+    /// Otherwise returns `false`, without a change.
     pub(crate) fn encode_within(
         self,
         message: &Message<'_>,

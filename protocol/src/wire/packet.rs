@@ -1,8 +1,8 @@
 //! Packets in either format, each with as many messages as fit.
 //!
-//! A packet is written into the caller's buffer. Space for the outer layers stays free, so that it can be sealed in
-//! place. Received messages borrow from the packet, or from the memory of the reader. So neither direction allocates
-//! once the buffers have grown.
+//! A packet is written into the caller's buffer. Space for the outer layers stays free, so that it
+//! can be sealed in place. Received messages borrow from the packet, or from the memory of the
+//! reader. So neither direction allocates once the buffers have grown.
 
 use std::cell::RefCell;
 
@@ -29,8 +29,8 @@ pub struct Room {
 }
 
 thread_local! {
-    /// There is one for each thread, not for each node, because it needs more memory than the records of a small
-    /// cluster.
+    /// There is one for each thread, not for each node, because it needs more memory than the
+    /// records of a small cluster.
     static COMPRESSORS: RefCell<Compressors> = RefCell::default();
 }
 
@@ -80,7 +80,8 @@ impl<'b> PacketWriter<'b> {
         Self { buf, dialect, room, limit, checksum, parts: 0, lengths: PartLengths::new() }
     }
 
-    /// Returns the maximum length of the buffer after one more part. Returns `None` if no part fits.
+    /// Returns the maximum length of the buffer after one more part. Returns `None` if no part
+    /// fits.
     fn limit(&self) -> Option<usize> {
         match self.dialect {
             Dialect::Native => self.limit,
@@ -89,7 +90,8 @@ impl<'b> PacketWriter<'b> {
         }
     }
 
-    /// Returns the bytes that are free for parts. A part needs its encoding and [`part_overhead`](Self::part_overhead).
+    /// Returns the bytes that are free for parts. A part needs its encoding and
+    /// [`part_overhead`](Self::part_overhead).
     pub fn remaining(&self) -> usize {
         let free = self.limit().map_or(0, |limit| limit.saturating_sub(self.buf.len()));
         match (self.dialect, self.parts) {
@@ -119,7 +121,8 @@ impl<'b> PacketWriter<'b> {
         self.dialect.part_overhead()
     }
 
-    /// Appends a part that [`Dialect::encode`] has written. Returns `false`, without a change, if it does not fit.
+    /// Appends a part that [`Dialect::encode`] has written. Returns `false`, without a change, if
+    /// it does not fit.
     pub fn push_encoded(&mut self, part: &[u8]) -> bool {
         let fits =
             self.limit().is_some_and(|limit| part.len() <= limit.saturating_sub(self.buf.len()));
@@ -143,7 +146,8 @@ impl<'b> PacketWriter<'b> {
         fits
     }
 
-    /// Writes the stamp of a native packet, before its first message. Returns `false` if it does not fit.
+    /// Writes the stamp of a native packet, before its first message. Returns `false` if it does
+    /// not fit.
     ///
     /// A stamp does not count among the [`parts`](Self::parts).
     pub fn push_stamp(&mut self, stamp: Stamp) -> bool {
@@ -228,8 +232,8 @@ impl PacketReader {
     /// Reads the framing of a packet.
     ///
     /// # Errors
-    /// Fails if the packet as a whole cannot be read. It has another format or version, is truncated or damaged, or has
-    /// more than 65,507 bytes of compressed content.
+    /// Fails if the packet as a whole cannot be read. It has another format or version, is
+    /// truncated or damaged, or has more than 65,507 bytes of compressed content.
     pub fn read<'a>(
         &'a mut self,
         format: WireFormat,
@@ -273,9 +277,9 @@ impl Packet<'_> {
         }
     }
 
-    /// Lets the packet return an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a
-    /// [`Message::Alive`]. The same holds for [`Message::WitnessedSuspect`], [`Message::ProvenDead`] and
-    /// [`Message::LeaveOfRun`].
+    /// Lets the packet return an announcement with extensions as [`Message::ExtendedAlive`].
+    /// Otherwise it is a [`Message::Alive`]. The same holds for [`Message::WitnessedSuspect`],
+    /// [`Message::ProvenDead`] and [`Message::LeaveOfRun`].
     #[must_use]
     pub fn with_extensions(self) -> Self {
         let content = match self.content {

@@ -1,15 +1,17 @@
-//! The steps of a delta sync. Their bytes are the same in packets and in requests and responses on streams.
-//! `docs/WIRE.md` specifies them.
+//! The steps of a delta sync. Their bytes are the same in packets and in requests and responses on
+//! streams. `docs/WIRE.md` specifies them.
 //!
 //! A hash with the key `salt` puts members into `2^order` buckets.
 //!
 //! 1. One node sends a digest of each bucket ([`Digests`]).
-//! 2. The other node lists its members in the buckets that differ, by marks of 15 bits ([`Listing`]).
-//! 3. The first node sends the records that the other one lacks, and requests those that it lacks itself ([`Records`]).
+//! 2. The other node lists its members in the buckets that differ, by marks of 15 bits
+//!    ([`Listing`]).
+//! 3. The first node sends the records that the other one lacks, and requests those that it lacks
+//!    itself ([`Records`]).
 //! 4. The other node sends the requested records ([`Records`]).
 //!
-//! The bytes may come from anyone. Lengths allocate no memory beyond the received bytes, and numbers out of range are
-//! errors.
+//! The bytes may come from anyone. Lengths allocate no memory beyond the received bytes, and
+//! numbers out of range are errors.
 
 use super::native::{self, LengthError};
 use super::stream::{Held, RemoteRecord, SnapshotRecord, StreamLimits, extended_record};
@@ -115,7 +117,8 @@ pub struct Mark {
 pub struct Records {
     /// The assignment of members to buckets.
     pub partitioning: Partitioning,
-    /// The requested entries of the listing: for each bucket, in ascending order, whether each entry is requested.
+    /// The requested entries of the listing: for each bucket, in ascending order, whether each
+    /// entry is requested.
     pub wanted: Vec<(u16, Vec<bool>)>,
     /// Records that the receiver lacks.
     pub records: Vec<RemoteRecord>,
@@ -192,7 +195,8 @@ fn write_number(number: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&bytes[..used]);
 }
 
-/// Appends one bit for each entry, seven per byte, lowest first. The top bit is set in all bytes except the last.
+/// Appends one bit for each entry, seven per byte, lowest first. The top bit is set in all bytes
+/// except the last.
 fn write_places(places: &[bool], out: &mut Vec<u8>) {
     let groups = places.len().div_ceil(7).max(1);
     for group in 0..groups {
@@ -285,8 +289,8 @@ fn read_records(
     Ok(Records { partitioning, wanted, records, skipped })
 }
 
-/// Reads the requested entries of a bucket. `left` is the number of entries that the step may still have. The last byte
-/// of each bucket does not count.
+/// Reads the requested entries of a bucket. `left` is the number of entries that the step may still
+/// have. The last byte of each bucket does not count.
 fn take_places(input: &mut &[u8], left: &mut usize) -> Result<Vec<bool>, BodyError> {
     let mut places = Vec::new();
     loop {

@@ -11,7 +11,8 @@ use super::{Promise, World, report};
 use crate::scenario::Slots;
 use crate::world::Process;
 
-/// The time in which a broadcast must arrive. It covers a late copy, and the queues after the largest step.
+/// The time in which a broadcast must arrive. It covers a late copy, and the queues after the
+/// largest step.
 pub(super) const DELIVERY_TIME: Duration = Duration::from_secs(15);
 /// The longest cut that a broadcast must survive, in gossip intervals.
 const SURVIVED_INTERVALS: u32 = 5;
@@ -92,7 +93,8 @@ pub(super) fn check(sample: &Sample<'_>) {
     }
 }
 
-/// Returns whether the members have stayed the same around a broadcast, and their only faults were short cuts.
+/// Returns whether the members have stayed the same around a broadcast, and their only faults were
+/// short cuts.
 fn must_reach_all(sample: &Sample<'_>, accepted_at: Duration) -> bool {
     let scenario = &sample.world.scenario;
     let period = sample.period(accepted_at, MINUTE / 2);

@@ -8,15 +8,16 @@ use super::sample::{Sample, View};
 use crate::scenario::Slots;
 use crate::world::Process;
 
-/// How long a fault can affect the health of a node. The mark of a node that is not steady lasts five minutes.
+/// How long a fault can affect the health of a node. The mark of a node that is not steady lasts
+/// five minutes.
 pub(crate) const FAULT_EFFECT_TIME: Duration = Duration::from_secs(330);
 /// How long a refutation counts towards that mark.
 const REFUTATIONS_COUNT_FOR: Duration = Duration::from_secs(600);
 /// The number of probe intervals for which the failures of other members may degrade a node.
 const DEGRADED_INTERVALS: u32 = 40;
 
-/// Records that a node's view of another process is wrong. The node must not be healthy once that has lasted for a
-/// minute, or for `limit` if the protocol may take longer.
+/// Records that a node's view of another process is wrong. The node must not be healthy once that
+/// has lasted for a minute, or for `limit` if the protocol may take longer.
 pub(super) fn note_wrong_view(
     sample: &Sample<'_>,
     observer: &View,
@@ -53,7 +54,8 @@ pub(super) fn check(sample: &Sample<'_>) {
 fn is_faultless(sample: &Sample<'_>, view: &View) -> bool {
     let period = sample.period(sample.now, FAULT_EFFECT_TIME);
     let scenario = &sample.world.scenario;
-    // After earlier faults of a node, a single refutation can mark it. Any recent fault can cause that refutation.
+    // After earlier faults of a node, a single refutation can mark it. Any recent fault can cause
+    // that refutation.
     let victims = if scenario.has_faults(&period) {
         scenario.victims(&sample.period(*period.start(), REFUTATIONS_COUNT_FOR))
     } else {

@@ -14,7 +14,8 @@ use super::{Promise, World, report};
 use crate::scenario::{KeyCommand, Reach};
 use crate::world::Process;
 
-/// The number of stream timeouts that a command may take. Each of its rounds can wait for a silent member.
+/// The number of stream timeouts that a command may take. Each of its rounds can wait for a silent
+/// member.
 const COMMAND_TIMEOUTS: u32 = 20;
 
 pub(crate) struct Command {
@@ -60,7 +61,8 @@ pub(crate) struct Commands {
     commands: RefCell<Vec<Command>>,
     /// The keys that any node has had.
     seen: RefCell<BTreeSet<Fingerprint>>,
-    /// The keys that a command has removed from all live members, each with the process that ran the command.
+    /// The keys that a command has removed from all live members, each with the process that ran
+    /// the command.
     removed: RefCell<BTreeMap<Fingerprint, Rc<Process>>>,
     /// For each process by its id, the keys that it had when it gave up members.
     exposed: RefCell<BTreeMap<usize, BTreeSet<Fingerprint>>>,
@@ -134,7 +136,8 @@ impl Commands {
     }
 }
 
-/// On a network without faults, a rotation must succeed while members join and leave. Only failed members may block it.
+/// On a network without faults, a rotation must succeed while members join and leave. Only failed
+/// members may block it.
 fn check_failure(world: &World, command: &Command, error: &KeysError) {
     let running = world.running();
     let is_running = |name: &NodeId| running.iter().any(|it| it.name == name.as_str());
@@ -165,7 +168,8 @@ fn check_failure(world: &World, command: &Command, error: &KeysError) {
     }
 }
 
-/// A rotation that has begun after `give_up` must end with a key that the given-up members never had.
+/// A rotation that has begun after `give_up` must end with a key that the given-up members never
+/// had.
 pub(crate) fn check_new_key(
     world: &World,
     by: &Process,
@@ -209,8 +213,8 @@ fn check_open(sample: &Sample<'_>, Command { by, kind, began, .. }: &Command) {
 
 /// Marks the processes that all others list as established.
 ///
-/// A process becomes established only beside an established one, or while the cluster forms. Otherwise its cluster may
-/// have no record of the failed members.
+/// A process becomes established only beside an established one, or while the cluster forms.
+/// Otherwise its cluster may have no record of the failed members.
 fn establish(sample: &Sample<'_>) {
     let is_established = |process: &Process| process.is_established.get();
     let is_forming = !sample.processes.iter().any(|it| is_established(it))

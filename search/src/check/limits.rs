@@ -1,7 +1,7 @@
 //! The time limits of the promises. They follow from the settings, as the manual's times do.
 //!
-//! Each limit has a tight form for a calm cluster, or is long enough for any state of the cluster. `round_trip` is the
-//! longest round trip of the period in question.
+//! Each limit has a tight form for a calm cluster, or is long enough for any state of the cluster.
+//! `round_trip` is the longest round trip of the period in question.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::scenario::{Ending, Settings};
 
 const SECOND: Duration = Duration::from_secs(1);
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
-/// The number of probe intervals in which the round robin of some member reaches a given one, except once in a million.
+/// The number of probe intervals in which the round robin of some member reaches a given one,
+/// except once in a million.
 const ROUND_ROBIN_INTERVALS: u32 = 14;
 
 pub(super) struct Limits {
@@ -52,9 +53,11 @@ impl Limits {
         }
     }
 
-    /// Returns the time until a stopped member is removed by a node that may be degraded, and may get no confirmations.
+    /// Returns the time until a stopped member is removed by a node that may be degraded, and may
+    /// get no confirmations.
     pub(super) fn removal(&self, round_trip: Duration) -> Duration {
-        // Without the ring, a node probes one member at a time, and finds the last one after two rounds.
+        // Without the ring, a node probes one member at a time, and finds the last one after two
+        // rounds.
         let probes =
             if self.settings.is_native() { 4 } else { 2 * self.settings.members as u32 + 2 };
         self.longest_probe() * probes + self.longest_suspicion() + round_trip * 10
@@ -74,17 +77,20 @@ impl Limits {
             + round_trip * 20
     }
 
-    /// Returns the time until all members of a calm cluster list a member that one of them has admitted.
+    /// Returns the time until all members of a calm cluster list a member that one of them has
+    /// admitted.
     pub(super) fn calm_spread(&self) -> Duration {
         self.protocol.gossip_interval * 10 + 2 * SECOND
     }
 
-    /// Returns the time until nodes with a common seed list each other: a retry or a seed check, and the spread.
+    /// Returns the time until nodes with a common seed list each other: a retry or a seed check,
+    /// and the spread.
     pub(super) fn merge(&self, round_trip: Duration) -> Duration {
         self.seed_retry_interval + self.protocol.stream_timeout + self.spread(round_trip)
     }
 
-    /// Returns the time until a node has the current map of a listed member. All maps together have `bytes`.
+    /// Returns the time until a node has the current map of a listed member. All maps together have
+    /// `bytes`.
     pub(super) fn map(&self, bytes: usize, round_trip: Duration) -> Duration {
         // In a mixed cluster, a node may have to probe the member twice to get its run id.
         let probes = if self.protocol.wire_format == WireFormat::Mixed {
@@ -101,7 +107,8 @@ impl Limits {
     }
 }
 
-/// Returns the time for a dial and an exchange of this size. A stream carries one buffer in each round trip.
+/// Returns the time for a dial and an exchange of this size. A stream carries one buffer in each
+/// round trip.
 pub(super) fn transfer(bytes: usize, round_trip: Duration) -> Duration {
     // Timers fire on whole milliseconds.
     (round_trip + Duration::from_millis(2)) * (5 + bytes / STREAM_BUFFER_BYTES) as u32

@@ -72,7 +72,8 @@ fn check_removal(sample: &Sample<'_>, observer: &Process, member: &Member, at: D
 fn check_stopped(sample: &Sample<'_>, observer: &View, stopped: &Process) {
     let (limits, process) = (sample.limits, &*observer.process);
     let detail = || format!("{process} still lists {stopped}");
-    // The processes that show the observer that its network works: its members, and for a seed also the joiners.
+    // The processes that show the observer that its network works: its members, and for a seed also
+    // the joiners.
     let is_peer = |it: &&View| {
         it.process.id != process.id && (observer.lists(it) || sample.world.is_seed(process))
     };
@@ -141,7 +142,8 @@ fn check_unlisted(sample: &Sample<'_>, observer: &View, other: &View) {
     }
 }
 
-/// Returns whether the cluster has the native format, no process has stopped, and no fault has occurred recently.
+/// Returns whether the cluster has the native format, no process has stopped, and no fault has
+/// occurred recently.
 fn is_calm_join(sample: &Sample<'_>, since: Duration) -> bool {
     sample.world.scenario.settings.is_native()
         && sample.is_calm(since, usize::MAX)
@@ -150,7 +152,8 @@ fn is_calm_join(sample: &Sample<'_>, since: Duration) -> bool {
 
 /// Returns whether the process runs at a seed's address, and the members may join it there.
 ///
-/// Without a label or a key, a process with another name at that address could belong to another cluster.
+/// Without a label or a key, a process with another name at that address could belong to another
+/// cluster.
 fn is_common_seed(sample: &Sample<'_>, view: &View) -> bool {
     let (world, settings) = (sample.world, &sample.world.scenario.settings);
     world.is_seed(&view.process)

@@ -1,10 +1,12 @@
 //! Checks the promises of the manual while a scenario runs.
 //!
-//! Most promises have one form: while some premises hold, a wrong view does not last longer than a limit. The checks take
-//! a [`Sample`] of all nodes four times a second, and time each such condition. A fault suspends the promises between the
-//! members that it affects. Some limits are tighter while the whole cluster has no fault. A steady loss of 1 % is no fault.
+//! Most promises have one form: while some premises hold, a wrong view does not last longer than a
+//! limit. The checks take a [`Sample`] of all nodes four times a second, and time each such
+//! condition. A fault suspends the promises between the members that it affects. Some limits are
+//! tighter while the whole cluster has no fault. A steady loss of 1 % is no fault.
 //!
-//! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::world::Plant) that breaks it.
+//! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::world::Plant) that
+//! breaks it.
 
 mod broadcasts;
 pub(crate) mod calls;
@@ -37,23 +39,26 @@ use crate::scenario::Settings;
 use crate::world::Process;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval from [`SLOW_SAMPLES_AFTER`] after the last step on. Only long limits remain by then.
+/// The interval from [`SLOW_SAMPLES_AFTER`] after the last step on. Only long limits remain by
+/// then.
 const SLOW_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const SLOW_SAMPLES_AFTER: Duration = Duration::from_secs(30);
 
-/// The message of the last panic. The runtime catches the panics of tasks, so only a hook sees them.
+/// The message of the last panic. The runtime catches the panics of tasks, so only a hook sees
+/// them.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 /// A promise of the manual.
 ///
-/// A promise between two members holds while they *reach* each other: their link loses at most 10 % of its packets,
-/// neither host is paused or throttled, and their keys fit. Two round trips must also fit into `stream_timeout`.
-/// `NewIsListed`, `NoWrongDeath` and `MapsAgree` even apply if only packets or only streams pass. Without packets, the
-/// two round trips of a ping over a stream must fit into its probe.
+/// A promise between two members holds while they *reach* each other: their link loses at most 10 %
+/// of its packets, neither host is paused or throttled, and their keys fit. Two round trips must
+/// also fit into `stream_timeout`. `NewIsListed`, `NoWrongDeath` and `MapsAgree` even apply if only
+/// packets or only streams pass. Without packets, the two round trips of a ping over a stream must
+/// fit into its probe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Promise {
-    /// A node removes a stopped member. Without other faults, that takes at most 2 s after a leave. With crash
-    /// detection, it takes at most `crash_window` plus 2 s after a crash.
+    /// A node removes a stopped member. Without other faults, that takes at most 2 s after a leave.
+    /// With crash detection, it takes at most `crash_window` plus 2 s after a crash.
     StoppedIsRemoved,
     /// In a calm cluster, a member that receives nothing is removed as soon as a lost host is,
     /// even if it keeps updating its meta.
@@ -63,20 +68,24 @@ pub(crate) enum Promise {
     FlappingIsMarked,
     /// A node lists a member that one of its members lists.
     NewIsListed,
-    /// A node does not remove a member that was within its reach for the whole maximum suspicion timeout.
+    /// A node does not remove a member that was within its reach for the whole maximum suspicion
+    /// timeout.
     NoWrongDeath,
-    /// Nodes that reach a common seed list each other. If the seed has changed its name, they need a label or a key.
+    /// Nodes that reach a common seed list each other. If the seed has changed its name, they need
+    /// a label or a key.
     OneCluster,
-    /// Two processes with one name that reach each other are not both healthy members for a minute, except in Go's
-    /// format.
+    /// Two processes with one name that reach each other are not both healthy members for a minute,
+    /// except in Go's format.
     OneProcessPerName,
-    /// A node gets the current map of each member that it lists. A map that exceeds a packet needs streams between the
-    /// two, directly or through other members.
+    /// A node gets the current map of each member that it lists. A map that exceeds a packet needs
+    /// streams between the two, directly or through other members.
     MapsAgree,
-    /// In the native format, a change of up to 2 kB arrives within a second and five round trips, whatever other
-    /// members write or send. If other members have faults, it may also wait for one probe.
+    /// In the native format, a change of up to 2 kB arrives within a second and five round trips,
+    /// whatever other members write or send. If other members have faults, it may also wait for one
+    /// probe.
     SmallChangeIsFast,
-    /// In the native format and without faults, a node that has settled has the maps that its seeds had at its start.
+    /// In the native format and without faults, a node that has settled has the maps that its seeds
+    /// had at its start.
     SettledHasMaps,
     /// A request, or a reliable message or broadcast in the native format, never arrives twice.
     AtMostOnce,
@@ -86,20 +95,22 @@ pub(crate) enum Promise {
     CallEndsInTime,
     /// A call to a removed member ends within five times `stream_timeout`.
     CallEndsAtDeath,
-    /// No call fails between two members whose handler answers well within the timeout. That includes cuts of up to a
-    /// third of `stream_timeout`, unless a member is declared dead.
+    /// No call fails between two members whose handler answers well within the timeout. That
+    /// includes cuts of up to a third of `stream_timeout`, unless a member is declared dead.
     CallSucceeds,
-    /// Without faults and other load, a small call takes one round trip if its sender has called that member within the
-    /// last 50 s, and that call's stream has had time to open. That includes key rotations. Over QUIC, the network must lose no packets.
+    /// Without faults and other load, a small call takes one round trip if its sender has called
+    /// that member within the last 50 s, and that call's stream has had time to open. That includes
+    /// key rotations. Over QUIC, the network must lose no packets.
     WarmCallIsFast,
-    /// Without faults and large payloads, a message to a slow reader waits for one message of each other sender at most.
+    /// Without faults and large payloads, a message to a slow reader waits for one message of each
+    /// other sender at most.
     SendersTakeTurns,
-    /// In the native format, a broadcast reaches all members that read their messages, while the members stay the same.
-    /// The only faults may be cuts of up to five gossip intervals.
+    /// In the native format, a broadcast reaches all members that read their messages, while the
+    /// members stay the same. The only faults may be cuts of up to five gossip intervals.
     BroadcastArrives,
-    /// Without force or `give_up`, a member that has missed a key step gets the new key. That includes one that has
-    /// left, and returns within the grace period of a schedule. With a join key, it holds for each host and after any
-    /// command.
+    /// Without force or `give_up`, a member that has missed a key step gets the new key. That
+    /// includes one that has left, and returns within the grace period of a schedule. With a join
+    /// key, it holds for each host and after any command.
     NoLockout,
     /// After a command has removed a key, no member holds it for more than a minute.
     RemovedKeyStaysAway,
@@ -117,14 +128,16 @@ pub(crate) enum Promise {
     OnePrimaryKey,
     /// `health` names a member that shares no join key with the node.
     OtherJoinKeyIsReported,
-    /// After an exclusion that has reached all members, the excluded host shares no key with any of them.
+    /// After an exclusion that has reached all members, the excluded host shares no key with any of
+    /// them.
     ExcludedStaysOut,
-    /// A node whose list or maps stay wrong for a minute is not healthy. Where the protocol may take longer than a
-    /// minute, as with the backoff of seeds, the check waits for that limit instead.
+    /// A node whose list or maps stay wrong for a minute is not healthy. Where the protocol may
+    /// take longer than a minute, as with the backoff of seeds, the check waits for that limit
+    /// instead.
     WrongViewIsUnhealthy,
-    /// A node without a fault is healthy, also beside a member that has one. In a cut between groups, only the smaller
-    /// side has the fault, unless the cluster has zones and the cuts are short. A node may be degraded for 40
-    /// probe intervals.
+    /// A node without a fault is healthy, also beside a member that has one. In a cut between
+    /// groups, only the smaller side has the fault, unless the cluster has zones and the cuts are
+    /// short. A node may be degraded for 40 probe intervals.
     FaultlessIsHealthy,
     /// In the end, the cluster runs few more tasks than a fresh one. No task outlives its node.
     IdleTasks,
@@ -132,12 +145,14 @@ pub(crate) enum Promise {
     IdleStreams,
     /// In the end, the cluster needs little more memory than a fresh one.
     IdleMemory,
-    /// In the end, the cluster sends little more than a fresh one, if it has removed all stopped members.
+    /// In the end, the cluster sends little more than a fresh one, if it has removed all stopped
+    /// members.
     IdleTraffic,
     /// No task panics.
     NoPanic,
 
-    // The following promises hold on an ordinary day. Those about listed members end when a process leaves.
+    // The following promises hold on an ordinary day. Those about listed members end when a process
+    // leaves.
     /// A call to a listed member succeeds within 10 s, plus the time of its handler.
     ListedCanBeCalled,
     /// A broadcast reaches each member that its sender lists.
@@ -146,9 +161,11 @@ pub(crate) enum Promise {
     ListedGetsState,
     /// At the end of the day, each node has the current meta of each running process.
     MetaAgrees,
-    /// A request succeeds if a leaving process has taken it, and answers within the time limit of `shutdown`.
+    /// A request succeeds if a leaving process has taken it, and answers within the time limit of
+    /// `shutdown`.
     TakenRequestIsAnswered,
-    /// A request that has reached the queue of a leaving process, and stays there, fails as safe to repeat.
+    /// A request that has reached the queue of a leaving process, and stays there, fails as safe to
+    /// repeat.
     QueuedRequestIsRepeatable,
     /// `leave` succeeds, and so does `join` while another seed runs.
     JoinAndLeaveSucceed,
@@ -216,7 +233,8 @@ impl Checks {
     }
 }
 
-/// Makes each later panic a violation. With `is_printed`, the panic also goes to the standard error.
+/// Makes each later panic a violation. With `is_printed`, the panic also goes to the standard
+/// error.
 pub(crate) fn catch_panics(is_printed: bool) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -45,7 +45,8 @@ pub(crate) struct Steps {
     /// Since when a step has been due at some process without a break.
     due_since: Cell<Option<Duration>>,
     last_due_at: Cell<Option<Duration>>,
-    /// For each process by its id and each replaced key: when its grace period is over at the latest.
+    /// For each process by its id and each replaced key: when its grace period is over at the
+    /// latest.
     expiries: RefCell<BTreeMap<(usize, Fingerprint), Duration>>,
 }
 

@@ -12,7 +12,8 @@ use super::{Parties, Promise, World, health, report};
 use crate::scenario::{Reach, SMALL_BYTES};
 use crate::world::{Node, Process};
 
-/// The key under which each process publishes its id. It shows whose map a copy is, in any wire format.
+/// The key under which each process publishes its id. It shows whose map a copy is, in any wire
+/// format.
 pub(crate) const PROCESS_KEY: &str = "process";
 const SMALL_CHANGE_LIMIT: Duration = Duration::from_secs(1);
 /// The size of a map that fits a packet with all settings.
@@ -26,7 +27,8 @@ pub(super) struct Lags {
     large_at: RefCell<BTreeMap<usize, Duration>>,
 }
 
-/// Returns the version of the owner's map at this node. It is 0 for no map, or the map of an earlier process.
+/// Returns the version of the owner's map at this node. It is 0 for no map, or the map of an
+/// earlier process.
 fn version_at(node: &Node, owner: &Process) -> u64 {
     let copy = node.member_state(&owner.name);
     let is_owners = copy.get_str(PROCESS_KEY).and_then(|id| id.parse().ok()) == Some(owner.id);
@@ -79,7 +81,8 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
     health::note_wrong_view(sample, reader, pair.1, |_| limit, detail);
 }
 
-/// Returns whether the owner's map has had a way to the reader. A map that exceeds a packet needs streams.
+/// Returns whether the owner's map has had a way to the reader. A map that exceeds a packet needs
+/// streams.
 fn can_travel(sample: &Sample<'_>, reader: &View, owner: &View, since: Duration) -> bool {
     let (from, to) = (&*owner.process, &*reader.process);
     let running = sample.views.iter().map(|view| view.process.slot).collect();
@@ -91,7 +94,8 @@ fn can_travel(sample: &Sample<'_>, reader: &View, owner: &View, since: Duration)
             || sample.world.scenario.has_stream_path(from.slot, to.slot, running, &period))
 }
 
-/// Returns the limit for a small change between two members whose link has no fault, or `None` for any other change.
+/// Returns the limit for a small change between two members whose link has no fault, or `None` for
+/// any other change.
 fn small_change_limit(
     sample: &Sample<'_>,
     (reader, owner): Parties<'_>,
@@ -120,7 +124,8 @@ pub(crate) fn common_maps(world: &World, new: &Process) -> Vec<(Rc<Process>, u64
     others.into_iter().filter_map(common).collect()
 }
 
-/// A node that has settled on a network without faults must have the maps that its seeds had at its start.
+/// A node that has settled on a network without faults must have the maps that its seeds had at its
+/// start.
 pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Process>, u64)]) {
     let Some(node) = new.node() else { return };
     let since = new.started;

@@ -9,10 +9,12 @@ use crate::scenario::{CallKind, LEAVE_TIMEOUT};
 
 /// The time in which QUIC repeats the lost first packet of a handshake.
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(1);
-/// The bytes that a new QUIC connection sends in a round trip. After an early loss, this window grows only slowly.
+/// The bytes that a new QUIC connection sends in a round trip. After an early loss, this window
+/// grows only slowly.
 const INITIAL_WINDOW_BYTES: usize = 12_000;
 
-/// Returns the promise that a failed call breaks, if any. One of its two processes has begun to leave.
+/// Returns the promise that a failed call breaks, if any. One of its two processes has begun to
+/// leave.
 pub(super) fn broken_promise(
     world: &World,
     call: &Call,

@@ -7,7 +7,8 @@ use super::limits::{MINUTE, transfer};
 use super::sample::Sample;
 use crate::scenario::{Action, CallKind, SLOW_READ_TIME, SMALL_BYTES};
 
-/// Returns the longest time of a small message to a slow reader, if its sender has no earlier one open there.
+/// Returns the longest time of a small message to a slow reader, if its sender has no earlier one
+/// open there.
 pub(super) fn limit(sample: &Sample<'_>, earlier: &[Call], call: &Call) -> Option<Duration> {
     let scenario = &sample.world.scenario;
     let is_small_message = call.kind == CallKind::Message && call.bytes <= SMALL_BYTES;

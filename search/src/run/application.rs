@@ -1,4 +1,5 @@
-//! The application of each process: it logs events, reads messages, answers requests and reports its health.
+//! The application of each process: it logs events, reads messages, answers requests and reports
+//! its health.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -119,7 +120,8 @@ async fn read_requests(world: Rc<World>, process: Rc<Process>, mut requests: Inc
     }
 }
 
-/// Starts as the manual's sharded service does: publishes a key, and waits for the members and their maps.
+/// Starts as the manual's sharded service does: publishes a key, and waits for the members and
+/// their maps.
 async fn settle(world: Rc<World>, process: Rc<Process>, node: Node) {
     let common_maps = state::common_maps(&world, &process);
     if world.scenario.settings.reads_native() {

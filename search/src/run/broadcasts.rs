@@ -26,7 +26,8 @@ pub(super) async fn send(world: Rc<World>, from: Rc<Process>, bytes: usize) {
     }
 }
 
-/// Records that an application has received a payload, if that is a broadcast. Returns whether it is one.
+/// Records that an application has received a payload, if that is a broadcast. Returns whether it
+/// is one.
 pub(super) fn receive(world: &World, process: &Process, payload: &[u8]) -> bool {
     let Some(number) = payload.strip_prefix(&MARK).and_then(<[u8]>::first_chunk) else {
         return false;

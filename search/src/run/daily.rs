@@ -44,7 +44,8 @@ fn last_calls_begin(world: &World, process: &Process) -> Option<Duration> {
     Some(stops_at.saturating_sub(LAST_CALLS_TIME))
 }
 
-/// Returns whether the application reads no further requests. Each fourth one leaves its last requests in the queue.
+/// Returns whether the application reads no further requests. Each fourth one leaves its last
+/// requests in the queue.
 pub(super) fn has_stopped_reading(world: &World, process: &Process) -> bool {
     let is_chosen = world.scenario.settings.is_daily && process.id % 4 == 3;
     is_chosen && last_calls_begin(world, process).is_some_and(|begin| begin <= world.now())

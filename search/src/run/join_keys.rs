@@ -46,7 +46,8 @@ fn set_join_keys(process: &Process, numbers: &[u8]) {
     keys.set_join_keys(key(numbers[0]), others).expect("the keyring has room");
 }
 
-/// Begins a rotation before half of the exclusions, so that the exclusion meets one of its first rounds.
+/// Begins a rotation before half of the exclusions, so that the exclusion meets one of its first
+/// rounds.
 async fn begin_rotation(world: &Rc<World>, step: &Step, excluded: &Process) {
     // The time of the step is random.
     let lead_in_delays = step.end().subsec_millis() % (2 * ROTATION_DELAYS);
@@ -57,7 +58,8 @@ async fn begin_rotation(world: &Rc<World>, step: &Step, excluded: &Process) {
     }
 }
 
-/// Runs the command. If it reaches all members, the excluded host keeps running until the end of the step.
+/// Runs the command. If it reaches all members, the excluded host keeps running until the end of
+/// the step.
 async fn exclude(world: &Rc<World>, step: &Step, excluded: &Process, new: u8) {
     let reaches_all = exclusion::reaches_all(world, &(world.now() - WAIT..=world.now() + WAIT));
     if reaches_all {

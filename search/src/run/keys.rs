@@ -90,7 +90,8 @@ impl World {
 
     /// Returns the keyring file of an earlier process, if that [keeps its keys](Self::keeps_keys).
     ///
-    /// Any other process gets a copy of a current keyring, as the manual asks. The oldest process has one.
+    /// Any other process gets a copy of a current keyring, as the manual asks. The oldest process
+    /// has one.
     fn keyring_file(&self, slot: usize, name: &str, earlier: Option<&Process>) -> Encryption {
         let file = |slot: usize, name: &str| self.keyring_path(slot, name);
         let processes = self.processes();

@@ -99,7 +99,8 @@ impl World {
                 check::daily::note_failed_leave(self, process, &error);
             }
 
-            // The shutdown closes the connections while the network still carries the process's packets.
+            // The shutdown closes the connections while the network still carries the process's
+            // packets.
             process.shutdown_at.set(Some(self.now()));
             if self.plant != Some(Plant::NoShutdown) {
                 node.shutdown().await;

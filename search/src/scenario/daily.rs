@@ -18,7 +18,8 @@ use super::{
 const LATEST_START: Duration = Duration::from_secs(200);
 const MAX_JOINERS: usize = 6;
 const TURNOVER_TIME: Duration = Duration::from_secs(130);
-/// The least time between two rotations by hand. It covers the longest grace period, and the removal after it.
+/// The least time between two rotations by hand. It covers the longest grace period, and the
+/// removal after it.
 const ROTATION_SPACING: Duration = Duration::from_secs(100);
 
 #[derive(Clone, Copy)]
@@ -141,8 +142,8 @@ impl Day<'_> {
     }
 
     fn restart_all(&mut self) {
-        // No node runs that could record the last leaves. So a name that does not return looks like a
-        // member behind a partition, whose keys must stay.
+        // No node runs that could record the last leaves. So a name that does not return looks like
+        // a member behind a partition, whose keys must stay.
         let needs_all_names = self.settings.has_keyring_files && !self.settings.has_join_key;
         for slot in self.running.clone() {
             let downtime = self.millis(8_000..=12_000);

@@ -1,7 +1,8 @@
 //! Draws the scenario of a seed.
 //!
-//! Each seed enables only a few classes of steps (swarm testing), so that each class also occurs alone and many times in
-//! one run. Steps prefer the members and the times of other steps, because most bugs need two things at once.
+//! Each seed enables only a few classes of steps (swarm testing), so that each class also occurs
+//! alone and many times in one run. Steps prefer the members and the times of other steps, because
+//! most bugs need two things at once.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ const LATEST_START: Duration = Duration::from_secs(180);
 const STREAMLESS_PAUSE: Duration = Duration::from_secs(60);
 /// An excluded host keeps running until a schedule has made the next key.
 const EXCLUSION_TIME: Duration = Duration::from_secs(200);
-/// The limits of one step keep a run at about a second of CPU time. A write counts once for each member.
+/// The limits of one step keep a run at about a second of CPU time. A write counts once for each
+/// member.
 const MAX_WRITES: usize = 75_000;
 const MAX_WRITTEN_BYTES: usize = 50 << 20;
 const MAX_CALLS: usize = 1_200;
@@ -214,7 +216,8 @@ impl Draw<'_> {
         self.steps.push(Step { number: 0, at, lasts, action });
     }
 
-    /// Some members overfill the queue of a slow reader, and another one sends a few messages and requests.
+    /// Some members overfill the queue of a slow reader, and another one sends a few messages and
+    /// requests.
     fn add_slow_reader(&mut self) {
         let at = self.start_among_or_after_steps();
         let slot = self.slot();
@@ -325,7 +328,8 @@ impl Draw<'_> {
         self.add_meta_updates(victim, at, lasts);
     }
 
-    /// All members fail, and the last one returns only after a rotation. Only the files of the others list it then.
+    /// All members fail, and the last one returns only after a rotation. Only the files of the
+    /// others list it then.
     fn add_rotation_after_outage(&mut self) {
         let at = self.start();
         let last = self.settings.members - 1;
@@ -410,7 +414,8 @@ impl Draw<'_> {
         Duration::from_millis(self.rng.random_range(range))
     }
 
-    /// Draws the start and the focus of a step. Most steps begin near an earlier one, and share its focus.
+    /// Draws the start and the focus of a step. Most steps begin near an earlier one, and share its
+    /// focus.
     fn start(&mut self) -> Duration {
         if self.steps.is_empty() || self.rng.random_bool(0.35) {
             let slots = self.pick([0..self.settings.seeds, 0..self.settings.members]);

@@ -1,9 +1,11 @@
 //! What a seed decides: the settings of a cluster, and the steps that happen to it.
 //!
-//! Steps name members by their *slot*. A slot has at most one process at a time, and keeps its number when the process
-//! restarts with another name or address. Each step ends by itself, so any subset of the steps is a scenario too.
+//! Steps name members by their *slot*. A slot has at most one process at a time, and keeps its
+//! number when the process restarts with another name or address. Each step ends by itself, so any
+//! subset of the steps is a scenario too.
 //!
-//! A new kind of step needs a variant of [`Action`], a class in [`draw`], and arms in [`describe`] and `run/steps.rs`.
+//! A new kind of step needs a variant of [`Action`], a class in [`draw`], and arms in [`describe`]
+//! and `run/steps.rs`.
 
 mod daily;
 mod describe;
@@ -108,7 +110,8 @@ pub(crate) enum Action {
         key: u8,
         is_forced: bool,
     },
-    /// Replaces the join key in three edits, and then excludes the process of a slot that has got none of them.
+    /// Replaces the join key in three edits, and then excludes the process of a slot that has got
+    /// none of them.
     ReplaceJoinKey {
         excluded: Option<usize>,
     },

@@ -1,4 +1,5 @@
-//! The transport of a process: the metered one alone, `StreamTransport` on its streams, or QUIC on its packets.
+//! The transport of a process: the metered one alone, `StreamTransport` on its streams, or QUIC on
+//! its packets.
 
 use std::io;
 use std::sync::Arc;

@@ -33,7 +33,8 @@ pub(crate) struct Process {
     pub(crate) trouble: RefCell<Option<String>>,
     /// When the application last wrote a value that is not small, or wrote at a high rate.
     pub(crate) last_heavy_write: Cell<Option<Duration>>,
-    /// Whether a rotation must wait for this process: members have listed it, or an earlier run of it that did not leave.
+    /// Whether a rotation must wait for this process: members have listed it, or an earlier run of
+    /// it that did not leave.
     pub(crate) is_established: Cell<bool>,
     pub(crate) node: RefCell<Option<Node>>,
     pub(crate) tasks: RefCell<JoinSet<()>>,
@@ -59,7 +60,8 @@ impl Process {
         self.stopped.get().is_none_or(|(at, _)| at >= since)
     }
 
-    /// Returns whether the record has the name and the address of this process. It may stem from an earlier process.
+    /// Returns whether the record has the name and the address of this process. It may stem from an
+    /// earlier process.
     pub(crate) fn matches(&self, member: &Member) -> bool {
         member.addr() == self.addr && member.id().as_str() == self.name
     }

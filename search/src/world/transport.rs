@@ -1,4 +1,5 @@
-//! The in-memory transport, with the costs of connections that a scenario chooses, and with a meter.
+//! The in-memory transport, with the costs of connections that a scenario chooses, and with a
+//! meter.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;

@@ -31,7 +31,8 @@ pub(crate) struct NewQuery<'a> {
 }
 
 impl Pool {
-    /// Starts a query. Its answers arrive in the queue `answers`, until [`end_query`](Self::end_query). Returns its time.
+    /// Starts a query. Its answers arrive in the queue `answers`, until
+    /// [`end_query`](Self::end_query). Returns its time.
     pub(crate) fn start_query(
         &mut self,
         new: NewQuery<'_>,

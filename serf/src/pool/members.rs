@@ -62,7 +62,8 @@ impl Members {
         self.all.values()
     }
 
-    /// Applies the state of a member from the member list. Returns the event, if anything has changed.
+    /// Applies the state of a member from the member list. Returns the event, if anything has
+    /// changed.
     pub(crate) fn update(&mut self, node: &Node, state: NodeState, now: Instant) -> Option<Event> {
         match state {
             NodeState::Alive | NodeState::Suspect => self.set_live(node),

@@ -1,8 +1,8 @@
-//! The protocol of Serf above the member list, without I/O: clocks, members, stored events, running queries and
-//! coordinates.
+//! The protocol of Serf above the member list, without I/O: clocks, members, stored events, running
+//! queries and coordinates.
 //!
-//! The pool receives messages, changes of the member list and the time. It returns events for the application, and
-//! [actions](Action) for its driver.
+//! The pool receives messages, changes of the member list and the time. It returns events for the
+//! application, and [actions](Action) for its driver.
 
 pub(crate) mod answers;
 pub(crate) mod members;
@@ -165,7 +165,8 @@ impl Pool {
         [self.clock, self.event_clock, self.query_clock].map(LamportClock::now)
     }
 
-    /// Continues after the clocks of an earlier run. Events and queries up to these times are ignored.
+    /// Continues after the clocks of an earlier run. Events and queries up to these times are
+    /// ignored.
     pub(crate) fn restore_clocks(&mut self, [members, events, queries]: [u64; 3]) {
         self.clock.witness(members);
         self.event_clock.witness(events);
@@ -289,7 +290,8 @@ impl Pool {
         let is_own = leave.node == self.name && !self.is_leaving;
         if is_own {
             // Somebody has removed this node, or the message is from an earlier run.
-            // With equal times, some members have seen the leave message first, and ignore the join message.
+            // With equal times, some members have seen the leave message first, and ignore the join
+            // message.
             if leave.time >= self.own_status_time() {
                 self.announce_join(now);
             }

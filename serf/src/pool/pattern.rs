@@ -1,10 +1,11 @@
 //! Regular expressions with the syntax and the meaning that they have in Go.
 //!
-//! All members must select the same members for a filter. So an expression is translated for the crate `regex`:
+//! All members must select the same members for a filter. So an expression is translated for the
+//! crate `regex`:
 //!
 //! - `\d`, `\s`, `\w` and `\b` cover ASCII only.
-//! - Characters that are literal in Go are written as code points. Examples are `\<`, a brace without a count, and `&&`
-//!   in a class.
+//! - Characters that are literal in Go are written as code points. Examples are `\<`, a brace
+//!   without a count, and `&&` in a class.
 //! - Syntax that Go rejects is rejected.
 //!
 //! `docs/DEPARTURES_FROM_GO.md` lists the remaining differences.
@@ -15,7 +16,8 @@ use std::ops::RangeInclusive;
 
 use regex::{Regex, RegexBuilder};
 
-/// The maximum memory of a compiled expression in bytes. A query with a larger one is counted, and not answered.
+/// The maximum memory of a compiled expression in bytes. A query with a larger one is counted, and
+/// not answered.
 const MAX_COMPILED_BYTES: usize = 4 << 20;
 /// Go's limit for a count, and for the product of nested counts.
 const MAX_COUNT: u32 = 1000;
@@ -23,7 +25,8 @@ const POSIX_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct",
     "space", "upper", "word", "xdigit",
 ];
-/// The scripts whose full name has four letters. Other names of this length are codes, which Go rejects.
+/// The scripts whose full name has four letters. Other names of this length are codes, which Go
+/// rejects.
 const SHORT_SCRIPTS: [&str; 9] =
     ["ahom", "cham", "kawi", "lisu", "miao", "modi", "newa", "thai", "toto"];
 /// The code points that no string contains. Go accepts them in an expression, and `regex` does not.
@@ -31,10 +34,12 @@ const SURROGATES: RangeInclusive<u32> = 0xd800..=0xdfff;
 /// A class without members.
 const NOTHING: &str = r"[^\x00-\x{10ffff}]";
 
-/// Returns whether the expression matches a part of the value, or `None` if the expression is invalid.
+/// Returns whether the expression matches a part of the value, or `None` if the expression is
+/// invalid.
 pub(crate) fn matches(expression: &str, value: &str) -> Option<bool> {
     let translated = Translator { rest: expression, value, ..Translator::default() }.run()?;
-    // An unanchored search finds `\B` inside of a character, and then misses a match that starts before it.
+    // An unanchored search finds `\B` inside of a character, and then misses a match that starts
+    // before it.
     let anchored = format!(r"\A(?s:.)*?(?:{translated})");
     let regex = RegexBuilder::new(&anchored).size_limit(MAX_COMPILED_BYTES).build();
     Some(regex.ok()?.is_match(value))
@@ -51,11 +56,13 @@ struct Translator<'a> {
     rest: &'a str,
     value: &'a str,
     out: String,
-    /// If a repetition can apply to the end of the output: the highest product of counts inside this operand.
+    /// If a repetition can apply to the end of the output: the highest product of counts inside
+    /// this operand.
     operand: Option<u32>,
     /// Whether the last token is a repetition. Go rejects a second one.
     follows_repetition: bool,
-    /// Flags such as `(?i)` that are not written yet. In Go, a repetition after them applies to the operand before them.
+    /// Flags such as `(?i)` that are not written yet. In Go, a repetition after them applies to the
+    /// operand before them.
     flags: String,
     /// For each open group, the highest product of counts inside it.
     groups: Vec<u32>,
@@ -121,7 +128,8 @@ impl Translator<'_> {
         self.operand = Some(1);
         match item {
             Item::Char(code) => self.out.push_str(&literal(code)),
-            // A Unicode class needs about 50 kB for each copy. Only the characters of the value matter.
+            // A Unicode class needs about 50 kB for each copy. Only the characters of the value
+            // matter.
             Item::Class(class) if class.contains(r"\p") || class.contains(r"\P") => {
                 let used: BTreeSet<char> = self.value.chars().chain(['\0']).collect();
                 let used: String = used.into_iter().map(|c| literal(c.into())).collect();
@@ -230,7 +238,8 @@ impl Translator<'_> {
         Some(Item::Class(format!("[{negation}{class}]")))
     }
 
-    /// Reads up to two further digits. A single digit from 1 to 7 would be a backreference, which Go rejects.
+    /// Reads up to two further digits. A single digit from 1 to 7 would be a backreference, which
+    /// Go rejects.
     fn octal(&mut self, first: char) -> Option<u32> {
         let len = self.rest.bytes().take(2).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
         let (digits, rest) = self.rest.split_at(len);
@@ -298,7 +307,8 @@ fn range(low: u32, high: u32) -> Option<String> {
     })
 }
 
-/// Translates the name of a general category or a script. Go rejects other Unicode properties, and the prefix `Is`.
+/// Translates the name of a general category or a script. Go rejects other Unicode properties, and
+/// the prefix `Is`.
 fn named_class(name: &str) -> Option<String> {
     let name = name.replace(['_', ' ', '-'], "").to_ascii_lowercase();
     if name.starts_with("is") || !name.bytes().all(|byte| byte.is_ascii_alphabetic()) {

@@ -23,8 +23,8 @@ pub struct Filters {
     ///
     /// - `\d`, `\s`, `\w` and `\b` cover ASCII only.
     /// - Without `^` and `$`, an expression may match any part of the tag's value.
-    /// - An expression that Go rejects selects no member. The counter `filters` in the result of `Serf::drops` counts such
-    ///   queries.
+    /// - An expression that Go rejects selects no member. The counter `filters` in the result of
+    ///   `Serf::drops` counts such queries.
     pub tags: Tags,
 }
 
@@ -42,7 +42,8 @@ impl Filters {
     }
 }
 
-/// Returns whether a member with this name and these tags should answer. Returns `None` for an invalid filter.
+/// Returns whether a member with this name and these tags should answer. Returns `None` for an
+/// invalid filter.
 pub(crate) fn is_selected(filters: &[Bytes], name: &str, tags: &Tags) -> Option<bool> {
     for filter in filters {
         let matches = match filter.split_first()? {
@@ -92,8 +93,8 @@ impl Running {
         Self { id, answers, receipts: BTreeSet::new(), responses: BTreeSet::new() }
     }
 
-    /// Passes an answer on. With relays, the same answer arrives several times, and only the first one counts. Returns
-    /// `false` if there are more answers than members.
+    /// Passes an answer on. With relays, the same answer arrives several times, and only the first
+    /// one counts. Returns `false` if there are more answers than members.
     pub(crate) fn receive(&mut self, answer: Answer) -> bool {
         let (from, seen) = match &answer {
             Answer::Receipt { from } => (from, &mut self.receipts),

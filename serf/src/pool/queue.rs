@@ -49,8 +49,8 @@ impl Queue {
         self.dropped
     }
 
-    /// Takes messages for one packet. Each uses its length plus `overhead` of the `space`, and leaves the queue after
-    /// `times` transmissions.
+    /// Takes messages for one packet. Each uses its length plus `overhead` of the `space`, and
+    /// leaves the queue after `times` transmissions.
     pub(crate) fn take(&mut self, overhead: usize, space: usize, times: u32) -> Vec<Bytes> {
         let (mut free, mut taken) = (space, Vec::new());
         for item in &mut self.items {

@@ -34,7 +34,8 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T: PartialEq> Recent<T> {
-    /// Stores an item of `size` bytes, if it is new. `now` is the clock after the item was received.
+    /// Stores an item of `size` bytes, if it is new. `now` is the clock after the item was
+    /// received.
     pub(crate) fn add(
         &mut self,
         time: u64,

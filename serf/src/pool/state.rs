@@ -27,16 +27,19 @@ pub(crate) struct OldEvents {
     pub(crate) at_first_join: bool,
     /// The number of running joins that the application has requested, and that ignore them.
     pub(crate) running_joins: usize,
-    /// Whether this node continues a snapshot, and has joined no seed yet. The next seed supplies the missed events.
+    /// Whether this node continues a snapshot, and has joined no seed yet. The next seed supplies
+    /// the missed events.
     pub(crate) is_catching_up: bool,
     /// Whether this node has merged the state of any peer.
     has_merged_state: bool,
 }
 
 impl OldEvents {
-    /// Returns whether a gossiped event must be dropped, because only the seed's state shows which events are old.
+    /// Returns whether a gossiped event must be dropped, because only the seed's state shows which
+    /// events are old.
     ///
-    /// Gossip can overtake this state. A new event is not lost: members repeat it, and their states contain it.
+    /// Gossip can overtake this state. A new event is not lost: members repeat it, and their states
+    /// contain it.
     pub(super) fn awaits_first_state(&self) -> bool {
         self.at_first_join && !self.is_catching_up && !self.has_merged_state
     }
@@ -55,7 +58,8 @@ impl Pool {
         let events = self.past_events.iter();
         let left = self.members().filter(|member| member.status == Status::Left);
         let times = self.members.iter().map(|entry| {
-            // A peer stores this time as that of a join, and would then ignore the leave message with the same time.
+            // A peer stores this time as that of a join, and would then ignore the leave message
+            // with the same time.
             let is_own_leave =
                 entry.member.name == self.name && entry.member.status == Status::Leaving;
             (entry.member.name.clone(), entry.status_time.saturating_sub(is_own_leave.into()))
@@ -94,8 +98,9 @@ impl Pool {
     }
 
     fn merge_members(&mut self, state: &raw::PushPull, sender: Sender, now: Instant) {
-        // A peer may store a leave message of an earlier run of this node. Only a later join message replaces it. A seed
-        // that does not list this node yet can have such a message with any time that its clock has passed.
+        // A peer may store a leave message of an earlier run of this node. Only a later join
+        // message replaces it. A seed that does not list this node yet can have such a message with
+        // any time that its clock has passed.
         let stored = state.status_times.get(&self.name).copied().unwrap_or(0);
         let latest = if sender == Sender::Seed { stored.max(state.time) } else { stored };
         if latest > self.own_status_time() && !self.is_leaving {
@@ -104,7 +109,8 @@ impl Pool {
         }
         let left: BTreeSet<&String> = state.left.iter().collect();
         for name in &left {
-            // The time of the leave message is not in the state, but it was later than that of the join message.
+            // The time of the leave message is not in the state, but it was later than that of the
+            // join message.
             let time = state.status_times.get(*name).copied().unwrap_or(0).saturating_add(1);
             self.receive_leave(&wire::Leave { time, node: (*name).clone(), prune: false }, now);
         }

@@ -1,4 +1,5 @@
-//! Properties of the parsers, for the fuzz target `serf` and for the property tests. This is not a stable API.
+//! Properties of the parsers, for the fuzz target `serf` and for the property tests. This is not a
+//! stable API.
 
 use std::fmt::Debug;
 
@@ -12,7 +13,8 @@ use super::{
 use crate::pool::pattern;
 use crate::{Coordinate, Filters, Tags, tags};
 
-/// Reads the bytes as a message, tags, a coordinate and a filter. Returns whether any parser accepts them.
+/// Reads the bytes as a message, tags, a coordinate and a filter. Returns whether any parser
+/// accepts them.
 ///
 /// # Panics
 /// Panics if an accepted value does not survive a round trip.
@@ -34,7 +36,8 @@ pub fn check(bytes: &[u8]) -> bool {
     message.is_ok() || tags.is_some() || is_value
 }
 
-/// Members read events and states with the names as bytes. These readers must accept what `Message` accepts.
+/// Members read events and states with the names as bytes. These readers must accept what `Message`
+/// accepts.
 fn check_raw(bytes: &[u8]) {
     let is_accepted = match bytes {
         [raw::PUSH_PULL, body @ ..] => check_value::<raw::PushPull>(body),
@@ -44,7 +47,8 @@ fn check_raw(bytes: &[u8]) {
     assert!(is_accepted || Message::decode(bytes).is_err());
 }
 
-/// The translation of a regular expression must not panic, and must accept an expression for all values or for none.
+/// The translation of a regular expression must not panic, and must accept an expression for all
+/// values or for none.
 fn check_pattern(bytes: &[u8]) {
     // A query fits one packet.
     let Some(expression) = std::str::from_utf8(bytes).ok().filter(|it| it.len() <= 1400) else {

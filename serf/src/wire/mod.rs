@@ -1,7 +1,7 @@
 //! The messages of Serf's protocol: a byte for the kind, then a MessagePack map.
 //!
-//! `docs/WIRE.md` specifies them. The MessagePack code is that of the protocol crate, which is hidden from its reference.
-//! Otherwise this crate uses only the public interface of `memberlist`.
+//! `docs/WIRE.md` specifies them. The MessagePack code is that of the protocol crate, which is
+//! hidden from its reference. Otherwise this crate uses only the public interface of `memberlist`.
 
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

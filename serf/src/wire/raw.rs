@@ -1,7 +1,7 @@
 //! The messages that contain names of events, with the names as bytes.
 //!
-//! Serf accepts any bytes as a name. Members recognise an event by its time, name and payload. So a name must be passed on
-//! unchanged, even if it is not UTF-8.
+//! Serf accepts any bytes as a name. Members recognise an event by its time, name and payload. So a
+//! name must be passed on unchanged, even if it is not UTF-8.
 
 #![allow(unreachable_pub, reason = "the macro declares public types")]
 

@@ -12,7 +12,8 @@ async fn a_name_in_use_costs_only_the_second_node() {
     let second = Member::start(Config::new("go2")).await;
     let refused = second.serf.join(agents[0].addr).await.unwrap_err();
     assert!(format!("{refused:?}").contains("NameNotFree"), "{refused:?}");
-    // A second agent stops at the end of its vote. The vote about an agent comes last, since only agents log their votes.
+    // A second agent stops at the end of its vote. The vote about an agent comes last, since only
+    // agents log their votes.
     for name in ["rust1", "go1"] {
         let others = tempfile::tempdir().unwrap();
         let mut second = Agent::start(name, others.path(), None);

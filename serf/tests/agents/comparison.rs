@@ -1,7 +1,7 @@
 //! The same sequence in a pool of Serf agents and in a mixed pool.
 //!
-//! `SERF_SEEDS` sets the number of seeds, 3 by default. All pools run at the same time, each on its own addresses in
-//! 127.0.0.0/8.
+//! `SERF_SEEDS` sets the number of seeds, 3 by default. All pools run at the same time, each on its
+//! own addresses in 127.0.0.0/8.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -35,7 +35,8 @@ enum Node {
 }
 
 impl Node {
-    /// Returns whether the node lists the member with this status. A leaving member counts as alive.
+    /// Returns whether the node lists the member with this status. A leaving member counts as
+    /// alive.
     ///
     /// An agent's log is cheaper to poll than `serf members`.
     fn lists(&self, name: &str, status: Status) -> bool {
@@ -135,7 +136,8 @@ impl Pool<'_> {
             config.tags.insert("step".to_owned(), step.to_string());
             config.memberlist.seed_retry_interval = Duration::from_secs(1);
             config.memberlist.seeds.extend(through.map(|addr| addr.to_string()));
-            // A child process holds copies of all sockets for a moment, also of those of the former run.
+            // A child process holds copies of all sockets for a moment, also of those of the former
+            // run.
             self.wait("the address is free", || TcpStream::connect(addr).is_err());
             Node::Rust(self.runtime.block_on(async {
                 let transport = memberlist::net::NetTransport::bind_addr(addr).unwrap();
@@ -162,7 +164,8 @@ impl Pool<'_> {
         }
     }
 
-    /// Waits until no member lists a returned member as leaving. An agent's log does not show this status.
+    /// Waits until no member lists a returned member as leaving. An agent's log does not show this
+    /// status.
     fn wait_until_not_leaving(&self, member: usize) {
         let start = format!("{} ", name(member));
         let is_leaving = |line: &String| line.starts_with(&start) && line.contains("leaving");
@@ -221,7 +224,8 @@ impl Pool<'_> {
     fn wait_for_status(&self, member: usize, status: Status) {
         let name = name(member);
         let is_listed = || self.nodes().all(|node| node.lists(&name, status));
-        // A suspicion that arrives by push/pull confirms nothing, so a sync delays the detection of a crash.
+        // A suspicion that arrives by push/pull confirms nothing, so a sync delays the detection of
+        // a crash.
         let sync_interval = if status == Status::Failed { BOUND } else { SYNC_INTERVAL };
         self.wait_and_sync(&format!("{name} is {status}"), sync_interval, is_listed);
     }
@@ -248,10 +252,12 @@ impl Pool<'_> {
         }
     }
 
-    /// Lets the Serf agent whose turn it is join all running members again. Rust members get no such help.
+    /// Lets the Serf agent whose turn it is join all running members again. Rust members get no
+    /// such help.
     ///
-    /// Serf itself needs this. Its `local` profile often loses gossip, and its next push/pull can take 30 s. A push/pull
-    /// during a return can also leave an agent listed as leaving until it joins again.
+    /// Serf itself needs this. Its `local` profile often loses gossip, and its next push/pull can
+    /// take 30 s. A push/pull during a return can also leave an agent listed as leaving until it
+    /// joins again.
     fn sync(&self, turn: usize) {
         let agents: Vec<_> = (self.nodes())
             .filter_map(|node| if let Node::Serf(agent) = node { Some(agent) } else { None })

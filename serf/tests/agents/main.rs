@@ -1,7 +1,7 @@
 //! Pools of Serf agents and Rust members.
 //!
-//! The tests need the program `serf`, or `SERF=<path>`. They pass with old and current versions: that of Debian's package
-//! and that of `go install github.com/hashicorp/serf/cmd/serf@latest`.
+//! The tests need the program `serf`, or `SERF=<path>`. They pass with old and current versions:
+//! that of Debian's package and that of `go install github.com/hashicorp/serf/cmd/serf@latest`.
 
 mod changes;
 mod comparison;
@@ -19,8 +19,9 @@ use memberlist_serf::{Answer, Config, KeyCommand, QueryOptions, Status};
 
 use crate::nodes::{Agent, BOUND, Member, wait};
 
-/// With this value, each Rust member forwards a query 16 times, and so to all 14 others. With Serf's 8 transmissions,
-/// gossip misses a member now and then, and the tests could not require an answer of each.
+/// With this value, each Rust member forwards a query 16 times, and so to all 14 others. With
+/// Serf's 8 transmissions, gossip misses a member now and then, and the tests could not require an
+/// answer of each.
 const RETRANSMIT_MULT: u32 = 8;
 
 /// Starts three agents and twelve Rust members.

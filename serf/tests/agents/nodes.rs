@@ -13,7 +13,8 @@ use tokio::task::JoinHandle;
 /// The longest time to wait for anything. It is sufficient on a busy machine.
 pub(crate) const BOUND: Duration = Duration::from_secs(60);
 
-/// An agent of Serf. It writes the payload of each event into a file, and answers queries with its name.
+/// An agent of Serf. It writes the payload of each event into a file, and answers queries with its
+/// name.
 pub(crate) struct Agent {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,

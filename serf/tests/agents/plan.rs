@@ -28,10 +28,12 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Returns a sequence with a leave, a crash, a late join, one or two returns, and events between them.
+    /// Returns a sequence with a leave, a crash, a late join, one or two returns, and events
+    /// between them.
     ///
-    /// At most one member is down at a time. Serf's `local` profile sends a leave message only twice, so with more members
-    /// down, chance would decide whether any running member receives it.
+    /// At most one member is down at a time. Serf's `local` profile sends a leave message only
+    /// twice, so with more members down, chance would decide whether any running member receives
+    /// it.
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut is_rust = [true, false, rng.random(), rng.random()];

@@ -22,7 +22,8 @@ fn true_rtt(one: usize, other: usize) -> f64 {
     f64::hypot(x - to_x, y - to_y)
 }
 
-/// Forwards packets and streams to a node. Packets take half of the round trip between the two nodes.
+/// Forwards packets and streams to a node. Packets take half of the round trip between the two
+/// nodes.
 async fn delay(at: SocketAddr, to: usize, nodes: BTreeMap<SocketAddr, usize>) {
     let addr = *nodes.iter().find(|(_, node)| **node == to).unwrap().0;
     let (packets, streams) =

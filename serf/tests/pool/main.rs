@@ -1,6 +1,7 @@
 //! Rust members of a pool, on an in-memory network and in virtual time.
 //!
-//! A doc comment names the tests of Serf that check the same behaviour. `docs/DEPARTURES_FROM_GO.md` lists the differences.
+//! A doc comment names the tests of Serf that check the same behaviour.
+//! `docs/DEPARTURES_FROM_GO.md` lists the differences.
 
 mod coordinates;
 mod events;

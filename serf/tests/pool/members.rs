@@ -49,7 +49,8 @@ async fn a_crashed_member_fails_and_is_reaped_after_the_reconnect_timeout() {
     assert_eq!(events.about("n2").await, ["joined", "failed", "reaped"]);
 }
 
-/// Serf: `TestSerf_eventsLeave`, `TestSerf_joinLeave`, `TestSerf_Reap`, `TestSerf_ReapHandler`, `TestRemoveOldMember`.
+/// Serf: `TestSerf_eventsLeave`, `TestSerf_joinLeave`, `TestSerf_Reap`, `TestSerf_ReapHandler`,
+/// `TestRemoveOldMember`.
 #[tokio::test(start_paused = true)]
 async fn each_left_member_is_reaped_after_its_own_tombstone_timeout() {
     let net = Net::new();

@@ -104,7 +104,8 @@ impl Net {
         all.try_into().ok().unwrap()
     }
 
-    /// Starts a member without Serf's layer that joins `n1`. The test decides which messages this member sends.
+    /// Starts a member without Serf's layer that joins `n1`. The test decides which messages this
+    /// member sends.
     pub(crate) async fn puppet(&self, host: u8, delegate: impl Delegate) -> Puppet {
         let builder = Builder::new(config(host).memberlist).delegate(delegate);
         let node = builder.start(self.bind(host)).await.unwrap();

@@ -1,4 +1,5 @@
-//! The experiments of the papers, repeated with this implementation, and measurements of its own features.
+//! The experiments of the papers, repeated with this implementation, and measurements of its own
+//! features.
 
 pub mod convergence;
 pub mod dissemination;
@@ -39,8 +40,9 @@ pub fn lan_link(loss: f64) -> LinkModel {
     }
 }
 
-/// Returns the same settings without eager gossip, view digests, delta sync, crash detection and ring probes. Updates then
-/// spread by gossip ticks, members exchange whole states, and probes find all failures, as in Go.
+/// Returns the same settings without eager gossip, view digests, delta sync, crash detection and
+/// ring probes. Updates then spread by gossip ticks, members exchange whole states, and probes find
+/// all failures, as in Go.
 pub fn ticks_only(mut config: Config) -> Config {
     config.eager_gossip_spacing = Duration::ZERO;
     config.delta_sync = false;
@@ -49,7 +51,8 @@ pub fn ticks_only(mut config: Config) -> Config {
     config
 }
 
-/// Returns the same settings with the failure detector of the papers: no ring probes, verification or isolation.
+/// Returns the same settings with the failure detector of the papers: no ring probes, verification
+/// or isolation.
 pub fn as_published(mut config: Config) -> Config {
     config.ring_probes = false;
     config.verify_deaths = false;

@@ -41,8 +41,8 @@ pub struct Cost {
     pub node_seconds_per_second: f64,
     /// The peak memory of the process in MiB. Linux only.
     pub peak_mib: Option<f64>,
-    /// The memory of the set-up in bytes, divided by the square of the number of members. Linux only, not for mass
-    /// joins.
+    /// The memory of the set-up in bytes, divided by the square of the number of members. Linux
+    /// only, not for mass joins.
     pub bytes_per_entry: Option<f64>,
     /// Whether the run was finished.
     pub complete: bool,

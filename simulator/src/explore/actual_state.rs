@@ -1,8 +1,9 @@
-//! The actual state of all processes, and the view that each process has of the others. The checks compare them.
+//! The actual state of all processes, and the view that each process has of the others. The checks
+//! compare them.
 //!
-//! The actual state comes from the actions on the processes, and from what each process announces. The views are
-//! rebuilt from events alone, as an application does it. So a missing or wrong event shows as a difference between the
-//! view and the state machine's table.
+//! The actual state comes from the actions on the processes, and from what each process announces.
+//! The views are rebuilt from events alone, as an application does it. So a missing or wrong event
+//! shows as a difference between the view and the state machine's table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

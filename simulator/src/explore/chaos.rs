@@ -231,8 +231,8 @@ impl<'a> Chaos<'a> {
         world.broadcast(id, &payload);
     }
 
-    /// Adds loss, duplication or delay to all links for a random time, or to the links of one process until the calm
-    /// phase.
+    /// Adds loss, duplication or delay to all links for a random time, or to the links of one
+    /// process until the calm phase.
     fn disturb_links(&mut self, fault: Fault, world: &mut World<Checkers>) {
         let mut model: LinkModel = world.network.default_model();
         match fault {
@@ -275,8 +275,9 @@ impl<'a> Chaos<'a> {
         }
     }
 
-    /// Splits the processes into two groups, and blocks the links from the first group to the second one. `both_ways`
-    /// also blocks the opposite links. The fault lasts for `at_least`, plus a random time.
+    /// Splits the processes into two groups, and blocks the links from the first group to the
+    /// second one. `both_ways` also blocks the opposite links. The fault lasts for `at_least`, plus
+    /// a random time.
     fn cut(&mut self, world: &mut World<Checkers>, both_ways: bool, at_least: Duration) {
         let mut ids: Vec<ProcessId> = (0..world.processes().len() as ProcessId).collect();
         ids.shuffle(&mut self.rng);
@@ -301,8 +302,8 @@ impl<'a> Chaos<'a> {
         self.schedule(world, length, NextStep::Unblock { links, description });
     }
 
-    /// Blocks the links between one zone and the others, or all links, for 2 to 300 s. Each doubling of the length is
-    /// equally likely.
+    /// Blocks the links between one zone and the others, or all links, for 2 to 300 s. Each
+    /// doubling of the length is equally likely.
     fn outage(&mut self, world: &mut World<Checkers>, zone: Option<usize>) {
         if world.now() < self.outage_until {
             return;
@@ -324,8 +325,8 @@ impl<'a> Chaos<'a> {
         self.schedule(world, length, NextStep::Unblock { links, description });
     }
 
-    /// Crashes a process, which usually starts again later. With `elsewhere`, it always starts again, at a new address.
-    /// At least half of the processes keep running.
+    /// Crashes a process, which usually starts again later. With `elsewhere`, it always starts
+    /// again, at a new address. At least half of the processes keep running.
     fn crash(&mut self, world: &mut World<Checkers>, elsewhere: bool) {
         let up = world.processes().iter().filter(|process| process.is_up()).count();
         if up <= 1 || up * 2 <= world.processes().len() {
@@ -350,7 +351,8 @@ impl<'a> Chaos<'a> {
         match self.rng.random_range(0..4) {
             0 => {}
             1 => {
-                // The process ends, as a program usually does after it has left the cluster. Later it starts again.
+                // The process ends, as a program usually does after it has left the cluster. Later
+                // it starts again.
                 let length = self.random_time() / 2;
                 self.schedule(world, length, NextStep::Restart { id, elsewhere: false });
                 world.run_for(Duration::from_millis(300));

@@ -1,7 +1,8 @@
-//! Groups of members that cannot find each other, since no member has the current address of a member in another group.
+//! Groups of members that cannot find each other, since no member has the current address of a
+//! member in another group.
 //!
-//! One example is two processes that both restarted at new addresses. No protocol could reunite them. An operator lets
-//! one member of each group join again, and this module finds the groups.
+//! One example is two processes that both restarted at new addresses. No protocol could reunite
+//! them. An operator lets one member of each group join again, and this module finds the groups.
 
 use memberlist_protocol::NodeState;
 
@@ -9,8 +10,8 @@ use super::actual_state::process_of;
 use crate::network::ProcessId;
 use crate::world::{Watch, World};
 
-/// Returns the groups of members, the largest first. Two members are in one group if either has the other's current
-/// address. They are also in one group if other members connect them in this way.
+/// Returns the groups of members, the largest first. Two members are in one group if either has the
+/// other's current address. They are also in one group if other members connect them in this way.
 pub(crate) fn islands<W: Watch>(world: &World<W>) -> Vec<Vec<ProcessId>> {
     let count = world.processes().len();
     let mut group: Vec<usize> = (0..count).collect();

@@ -1,4 +1,5 @@
-//! Bounds near the measured times. The bounds of `bounds` cover the worst case, so a tenfold slowdown would meet them.
+//! Bounds near the measured times. The bounds of `bounds` cover the worst case, so a tenfold
+//! slowdown would meet them.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use super::scenario::{Fault, Scenario};
 
 /// Returns the longest usual time from the last fault until all views agree.
 ///
-/// Returns `None` if addresses can change, or if tombstones run out. Two groups may then be linked by one address.
+/// Returns `None` if addresses can change, or if tombstones run out. Two groups may then be linked
+/// by one address.
 pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     let Scenario { config, nodes, .. } = scenario;
     let repair = config.reconnect_interval + push_pull_interval(config.push_pull_interval, *nodes);
@@ -19,7 +21,8 @@ pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     (keeps_addresses && config.max_tombstones >= *nodes).then_some(bound)
 }
 
-/// Returns the longest usual time from a crash in a calm cluster until no member lists the crashed one.
+/// Returns the longest usual time from a crash in a calm cluster until no member lists the crashed
+/// one.
 pub(super) fn removal(scenario: &Scenario) -> Duration {
     let Scenario { config, nodes, .. } = scenario;
     suspicion_timeout(config.suspicion_mult, *nodes, config.probe_interval)

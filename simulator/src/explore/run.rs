@@ -2,11 +2,12 @@
 //!
 //! 1. **Start.** The processes start and join.
 //! 2. **Chaos.** The selected faults happen at random.
-//! 3. **Calm.** The network heals, all frozen and blocked processes continue, and the last delayed packet arrives.
-//! 4. **Agreement.** All member tables must agree. Two members send broadcasts, and no member may change its state for
-//!    30 s.
-//! 5. **Crash.** One member crashes, and all others must declare it dead. Another member restarts without a join. It
-//!    must list all members, and they must list it, within the reunion bound.
+//! 3. **Calm.** The network heals, all frozen and blocked processes continue, and the last delayed
+//!    packet arrives.
+//! 4. **Agreement.** All member tables must agree. Two members send broadcasts, and no member may
+//!    change its state for 30 s.
+//! 5. **Crash.** One member crashes, and all others must declare it dead. Another member restarts
+//!    without a join. It must list all members, and they must list it, within the reunion bound.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -157,7 +158,8 @@ impl Run<'_> {
         }
     }
 
-    /// Lets time pass until then, in slices of at most a second. Carries out the steps of faults that are due.
+    /// Lets time pass until then, in slices of at most a second. Carries out the steps of faults
+    /// that are due.
     fn advance_to(&mut self, until: Time) {
         while self.world.now() < until && !self.is_over() {
             let next = self.chaos.next_step_at().unwrap_or(until);
@@ -186,8 +188,8 @@ impl Run<'_> {
         self.advance_to(self.chaos.outage_until);
     }
 
-    /// Ends all faults, and checks that all views agree within the bound and do not change afterwards. Returns the time
-    /// until they agreed, and the bound.
+    /// Ends all faults, and checks that all views agree within the bound and do not change
+    /// afterwards. Returns the time until they agreed, and the bound.
     fn calm(&mut self) -> (Duration, Duration) {
         self.chaos.end_all(&mut self.world);
         self.world.observe_network();
@@ -227,8 +229,8 @@ impl Run<'_> {
         (took, bound)
     }
 
-    /// Returns why the views do not agree, or may still change. `probes_end_at` is the time at which all probes from
-    /// the phase with faults have ended.
+    /// Returns why the views do not agree, or may still change. `probes_end_at` is the time at
+    /// which all probes from the phase with faults have ended.
     fn why_unsettled(&self, probes_end_at: Time) -> Option<String> {
         let is_returning = |process: &&Process| process.is_returning();
         if self.world.now() < probes_end_at {
@@ -240,8 +242,8 @@ impl Run<'_> {
         disagreement(&self.world)
     }
 
-    /// Sends broadcasts from the first and the last member. All members must receive them. So this sends no more than
-    /// fit the queues.
+    /// Sends broadcasts from the first and the last member. All members must receive them. So this
+    /// sends no more than fit the queues.
     fn broadcast_in_the_calm(&mut self) {
         let members = self.world.processes().iter().filter(|process| process.is_member());
         let members: Vec<ProcessId> = members.map(|process| process.id).collect();
@@ -252,7 +254,8 @@ impl Run<'_> {
         }
     }
 
-    /// Lets one member of each group that the others cannot find join the largest group, as an operator does.
+    /// Lets one member of each group that the others cannot find join the largest group, as an
+    /// operator does.
     fn join_islands(&mut self) {
         let islands = islands(&self.world);
         let Some((mainland, others)) = islands.split_first() else { return };
@@ -261,8 +264,8 @@ impl Run<'_> {
         }
     }
 
-    /// Crashes a member, and waits until the other members have removed it. Returns the time that this took, and its
-    /// bound.
+    /// Crashes a member, and waits until the other members have removed it. Returns the time that
+    /// this took, and its bound.
     fn crash_in_the_calm(&mut self) -> (Duration, Duration) {
         let bound = bounds::removal(&self.scenario.config, self.scenario.nodes);
         let members = self.world.processes().iter().filter(|process| process.is_member()).count();
@@ -287,7 +290,8 @@ impl Run<'_> {
         (took, bound)
     }
 
-    /// Crashes a process and starts it again at its address without a join. It must find its cluster.
+    /// Crashes a process and starts it again at its address without a join. It must find its
+    /// cluster.
     fn restart_in_the_calm(&mut self) {
         let members = self.world.processes().iter().filter(|process| process.is_member()).count();
         if members < 2 || self.is_over() {
@@ -304,7 +308,8 @@ impl Run<'_> {
         let config = &self.scenario.config;
         let mut bound = bounds::reunion(config, members);
         if config.crash_detection && !self.scenario.has_digests() {
-            // The process was declared dead. A member that misses the refutation gets it only by a push/pull.
+            // The process was declared dead. A member that misses the refutation gets it only by a
+            // push/pull.
             bound += push_pull_interval(config.push_pull_interval, self.scenario.nodes) * 2;
         }
         let until = self.world.now() + bound;
@@ -328,7 +333,8 @@ impl Run<'_> {
         }
     }
 
-    /// Checks that all copies of member state become current within the bound. The views must agree.
+    /// Checks that all copies of member state become current within the bound. The views must
+    /// agree.
     fn wait_for_copies(&mut self) {
         let until = self.world.now() + bounds::member_state(self.scenario);
         while self.writers.is_some() && !self.is_over() {

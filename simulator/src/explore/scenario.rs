@@ -1,7 +1,7 @@
 //! A random scenario: the cluster size, the settings, and the possible faults.
 //!
-//! The seed determines everything. Each class of faults is on or off for the whole run (swarm testing). A run with
-//! few classes tests their combinations more deeply.
+//! The seed determines everything. Each class of faults is on or off for the whole run (swarm
+//! testing). A run with few classes tests their combinations more deeply.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -114,7 +114,8 @@ impl Fault {
     }
 }
 
-/// Fault classes with a random generator of their own. So the rest of a seed's scenario does not depend on them.
+/// Fault classes with a random generator of their own. So the rest of a seed's scenario does not
+/// depend on them.
 const LATER_FAULTS: [(Fault, u64); 5] = [
     (Fault::Relocate, 0x4e10_ca7e),
     (Fault::UserState, 0xa991_57a7),
@@ -146,7 +147,8 @@ pub struct Scenario {
     pub actions: u32,
     /// The wire format of the processes; see [`Scenario::speaking`].
     pub wire: WireFormat,
-    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are disabled.
+    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are
+    /// disabled.
     pub ticks_only: bool,
     /// Whether packets need connections.
     pub connections: bool,
@@ -220,8 +222,8 @@ impl Scenario {
 
     /// Returns the same scenario in another wire format.
     ///
-    /// In a mixed cluster, half of the processes read both formats. The other half read Go's format only, as Go nodes
-    /// do. A restarted process may change its kind.
+    /// In a mixed cluster, half of the processes read both formats. The other half read Go's format
+    /// only, as Go nodes do. A restarted process may change its kind.
     #[must_use]
     pub fn speaking(self, wire: WireFormat) -> Self {
         Self { wire, ..self }
@@ -259,7 +261,8 @@ impl Scenario {
         if self.connections { network.with_connections() } else { network }
     }
 
-    /// Returns the longest time that a packet takes without faults. With connections, a handshake may come first.
+    /// Returns the longest time that a packet takes without faults. With connections, a handshake
+    /// may come first.
     pub fn longest_delay(&self) -> Duration {
         let delay = self.link.packets.delay.longest();
         if self.connections { delay * (1 + HANDSHAKE_DELAYS) } else { delay }
@@ -309,7 +312,8 @@ impl fmt::Display for Scenario {
     }
 }
 
-/// Distributes processes over 1 to 24 zones of uneven size. Half of the runs have at most four zones.
+/// Distributes processes over 1 to 24 zones of uneven size. Half of the runs have at most four
+/// zones.
 fn placement(nodes: usize, rng: &mut StdRng) -> Vec<usize> {
     let zones = if rng.random() { rng.random_range(1..=4) } else { rng.random_range(5..=24) };
     let skew = rng.random_range(1.0..3.0);
@@ -352,8 +356,8 @@ fn settings(nodes: usize, rng: &mut StdRng) -> (&'static str, Config) {
     (preset, config)
 }
 
-/// Sometimes sets limits that are small enough to be reached. They come from a separate generator, so the other
-/// settings of a seed do not depend on them.
+/// Sometimes sets limits that are small enough to be reached. They come from a separate generator,
+/// so the other settings of a seed do not depend on them.
 fn small_limits(seed: u64, mut config: Config) -> Config {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x11a1_7500);
     if rng.random_bool(0.1) {
@@ -371,7 +375,8 @@ fn small_limits(seed: u64, mut config: Config) -> Config {
     config
 }
 
-/// Returns the minimum duration of a long partition. It is longer than dead members stay in the table.
+/// Returns the minimum duration of a long partition. It is longer than dead members stay in the
+/// table.
 pub(crate) fn long_partition(config: &Config) -> Duration {
     config.gossip_to_the_dead_time * 2
 }

@@ -30,7 +30,8 @@ pub struct SeedOutcome {
     pub calm_seconds: f64,
     /// The used share of the removal bound, 0 to 1.
     pub removal_share: f64,
-    /// The used share of the regression bound for agreement. It is 0 if the scenario has no such bound.
+    /// The used share of the regression bound for agreement. It is 0 if the scenario has no such
+    /// bound.
     pub calm_regression_share: f64,
     /// The used share of the regression bound for removal.
     pub removal_regression_share: f64,
@@ -96,7 +97,8 @@ pub fn search(
     let (stop, progress) = (effort.stop.clone(), &mut effort.progress);
     let one = |at: usize| {
         let outcome = run_until_stopped(&scenario(seeds.start + at as u64), false, &stop);
-        // A violation from before the stop is valid. A run without a violation proves nothing if it was stopped early.
+        // A violation from before the stop is valid. A run without a violation proves nothing if it
+        // was stopped early.
         let counts = outcome.violation.is_some() || !outcome.interrupted;
         counts.then(|| SeedOutcome::from(outcome))
     };

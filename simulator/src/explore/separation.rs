@@ -1,8 +1,8 @@
-//! Two clusters that never join must stay apart, even if a process of one starts at the address of a crashed member
-//! of the other.
+//! Two clusters that never join must stay apart, even if a process of one starts at the address of
+//! a crashed member of the other.
 //!
-//! Members send updates, pings and states to a crashed member's address for seconds, and try to reconnect for a day.
-//! None of this may introduce the process that now uses the address.
+//! Members send updates, pings and states to a crashed member's address for seconds, and try to
+//! reconnect for a day. None of this may introduce the process that now uses the address.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use crate::world::{Watch, World};
 const SECOND: Duration = Duration::from_secs(1);
 /// The number of reused addresses in a run.
 const REUSES: usize = 3;
-/// The number of probe intervals between two reuses. In this time, crashed members may or may not be declared dead.
+/// The number of probe intervals between two reuses. In this time, crashed members may or may not
+/// be declared dead.
 const INTERVALS: std::ops::Range<u32> = 5..40;
 
 /// Reports the first event about a member of the other cluster.
@@ -44,7 +45,8 @@ impl Watch for Separation {
     }
 }
 
-/// Runs two small clusters with the settings of a scenario, and returns the first event across clusters.
+/// Runs two small clusters with the settings of a scenario, and returns the first event across
+/// clusters.
 pub(super) fn find_merged_clusters(scenario: &Scenario, stop: &Stop) -> Option<Violation> {
     let mut rng = StdRng::seed_from_u64(scenario.seed ^ 0x5e9a_7a7e);
     let (first, second) = (rng.random_range(2..=5), rng.random_range(2..=4));

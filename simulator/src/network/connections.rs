@@ -1,7 +1,8 @@
 //! Connections between processes, for transports that need one for each peer.
 //!
-//! The first packet between two processes waits for a handshake, which takes two round trips. A connection closes after
-//! 60 s without a packet, and when one of its processes ends or gets another address.
+//! The first packet between two processes waits for a handshake, which takes two round trips. A
+//! connection closes after 60 s without a packet, and when one of its processes ends or gets
+//! another address.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -49,7 +50,8 @@ impl Network {
         self.connections.as_ref().map_or(0, |connections| connections.handshakes)
     }
 
-    /// Returns when a packet can be sent: now, or after a handshake. Returns `None` if a handshake is not possible.
+    /// Returns when a packet can be sent: now, or after a handshake. Returns `None` if a handshake
+    /// is not possible.
     pub(crate) fn connect(
         &mut self,
         from: ProcessId,

@@ -1,8 +1,8 @@
 //! The network between the processes.
 //!
-//! Every ordered pair of processes is a link. Packets and streams have separate models, for all links or for one. A
-//! blocked link loses packets, and leaves streams without an answer. A clogged link delays everything until it is
-//! free again.
+//! Every ordered pair of processes is a link. Packets and streams have separate models, for all
+//! links or for one. A blocked link loses packets, and leaves streams without an answer. A clogged
+//! link delays everything until it is free again.
 
 mod connections;
 
@@ -27,11 +27,11 @@ pub enum Delay {
     Fixed(Duration),
     /// A uniform distribution between the two values.
     Uniform(Duration, Duration),
-    /// The first value, plus an exponentially distributed time with the second value as its mean. This time is at most
-    /// ten times its mean.
+    /// The first value, plus an exponentially distributed time with the second value as its mean.
+    /// This time is at most ten times its mean.
     Exponential(Duration, Duration),
-    /// A fixed delay on a stream. A segment is lost with this probability, and TCP repeats it after 1 s, 2 s, 4 s and so
-    /// on.
+    /// A fixed delay on a stream. A segment is lost with this probability, and TCP repeats it after
+    /// 1 s, 2 s, 4 s and so on.
     Repeated(Duration, f64),
 }
 
@@ -90,8 +90,8 @@ pub struct PacketModel {
 /// The behaviour of a link for streams.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct StreamModel {
-    /// The delay in one direction. An exchange takes it four times: twice to connect, once for the request, and once
-    /// for the answer.
+    /// The delay in one direction. An exchange takes it four times: twice to connect, once for the
+    /// request, and once for the answer.
     pub delay: Delay,
     /// The probability that an exchange gets no answer, 0 to 1.
     pub loss: f64,
@@ -232,7 +232,8 @@ impl Network {
         self.blocked.contains(&(from, to))
     }
 
-    /// Returns from when on this direction delivers every packet within `max_delay`. Returns `None` if it does not.
+    /// Returns from when on this direction delivers every packet within `max_delay`. Returns `None`
+    /// if it does not.
     pub(crate) fn reliable_from(
         &self,
         from: ProcessId,

@@ -1,4 +1,5 @@
-//! Output files. They are opened before the work starts, so that an invalid path is reported at once.
+//! Output files. They are opened before the work starts, so that an invalid path is reported at
+//! once.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;

@@ -164,8 +164,8 @@ impl Table {
         }
     }
 
-    /// Appends the table to a CSV file, with one line for each cell: table, row, column, value. Rows count from 1.
-    /// Notes have row 0.
+    /// Appends the table to a CSV file, with one line for each cell: table, row, column, value.
+    /// Rows count from 1. Notes have row 0.
     fn append_csv(&self, out: &mut String) {
         let title = quoted(&self.title);
         for (at, row) in self.rows.iter().enumerate() {
@@ -180,12 +180,12 @@ impl Table {
     }
 }
 
-/// Formats tables as CSV: one header, and a line for each cell, with all digits. The tables have different columns,
-/// so this layout gives the whole file one header.
+/// Formats tables as CSV: one header, and a line for each cell, with all digits. The tables have
+/// different columns, so this layout gives the whole file one header.
 ///
-/// The header is `table,row,column,value`. Rows count from 1. A table's notes have the row 0 and the column `note`.
-/// Unknown values are empty. `explore` adds the table `seeds`, in which the column `broken` is empty for each seed that
-/// kept all invariants.
+/// The header is `table,row,column,value`. Rows count from 1. A table's notes have the row 0 and
+/// the column `note`. Unknown values are empty. `explore` adds the table `seeds`, in which the
+/// column `broken` is empty for each seed that kept all invariants.
 pub(super) fn csv<'a>(tables: impl IntoIterator<Item = &'a Table>) -> String {
     let mut out = "table,row,column,value\n".to_owned();
     tables.into_iter().for_each(|table| table.append_csv(&mut out));

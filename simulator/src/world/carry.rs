@@ -149,8 +149,8 @@ impl<W: Watch> World<W> {
         self.schedule(asked, Event::Arrive { process: target, life, arrival });
     }
 
-    /// Returns when bytes arrive that a process sends on a stream at the time `at`. Returns `None` if the bytes are
-    /// lost.
+    /// Returns when bytes arrive that a process sends on a stream at the time `at`. Returns `None`
+    /// if the bytes are lost.
     pub(super) fn stream_arrival(
         &mut self,
         from: ProcessId,

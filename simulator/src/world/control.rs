@@ -18,8 +18,8 @@ use crate::network::ProcessId;
 use crate::process::{Arrival, Pause, Process};
 
 impl<W: Watch> World<W> {
-    /// Adds a process and starts it without a join. Its packets are not compressed, since the papers count
-    /// uncompressed bytes.
+    /// Adds a process and starts it without a join. Its packets are not compressed, since the
+    /// papers count uncompressed bytes.
     pub fn add(&mut self, mut config: Config) -> ProcessId {
         config.compression = false;
         let id = self.processes.len() as ProcessId;
@@ -33,8 +33,8 @@ impl<W: Watch> World<W> {
         id
     }
 
-    /// Adds processes that all list each other, like a cluster that has been running for a long time. After a stop,
-    /// the cluster is incomplete.
+    /// Adds processes that all list each other, like a cluster that has been running for a long
+    /// time. After a stop, the cluster is incomplete.
     pub fn add_cluster(&mut self, size: usize, config: &Config) {
         self.add_cluster_of(std::iter::repeat_n(config, size).cloned());
     }
@@ -110,7 +110,8 @@ impl<W: Watch> World<W> {
         self.restart_at(id, addr);
     }
 
-    /// Starts a process again under its name at this address. It may be the address of a stopped process.
+    /// Starts a process again under its name at this address. It may be the address of a stopped
+    /// process.
     pub fn restart_at(&mut self, id: ProcessId, addr: SocketAddr) {
         self.crash(id);
         self.processes[id as usize].addr = addr;
@@ -125,8 +126,8 @@ impl<W: Watch> World<W> {
         address(id, process.moves)
     }
 
-    /// Changes the address of a running process's host, and informs the process. With `keeps_former`, the former
-    /// address still reaches it.
+    /// Changes the address of a running process's host, and informs the process. With
+    /// `keeps_former`, the former address still reaches it.
     pub fn relocate(&mut self, id: ProcessId, keeps_former: bool) {
         let addr = self.new_addr(id);
         let process = &mut self.processes[id as usize];
@@ -153,8 +154,8 @@ impl<W: Watch> World<W> {
 
     /// Sets how long a process needs for each packet of its backlog after a pause.
     ///
-    /// With zero, it handles the whole backlog at once, before its timers. Otherwise its timers run at once, beside
-    /// the backlog.
+    /// With zero, it handles the whole backlog at once, before its timers. Otherwise its timers run
+    /// at once, beside the backlog.
     pub fn set_service_time(&mut self, id: ProcessId, time: Duration) {
         self.processes[id as usize].service_time = time;
     }
@@ -184,8 +185,8 @@ impl<W: Watch> World<W> {
         self.serve_next(id);
     }
 
-    /// Reduces the room in the packets of a process: `head` and `tail` bytes for outer layers, and a limit of the
-    /// path.
+    /// Reduces the room in the packets of a process: `head` and `tail` bytes for outer layers, and
+    /// a limit of the path.
     pub fn set_room(&mut self, id: ProcessId, room: Room) {
         self.processes[id as usize].room = room;
         self.with_machine(id, |machine| machine.set_outer_layers(room.head + room.tail, false));
@@ -237,7 +238,8 @@ impl<W: Watch> World<W> {
         }
     }
 
-    /// Makes a process broadcast a message of its application. Returns whether the message was accepted.
+    /// Makes a process broadcast a message of its application. Returns whether the message was
+    /// accepted.
     pub fn broadcast(&mut self, id: ProcessId, payload: &[u8]) -> bool {
         let now = self.instant();
         let queued = self.with_machine(id, |machine| {
@@ -265,7 +267,8 @@ impl<W: Watch> World<W> {
     }
 }
 
-/// Returns the address of a process after this number of moves: 10.x.y.z, with a port that counts the moves.
+/// Returns the address of a process after this number of moves: 10.x.y.z, with a port that counts
+/// the moves.
 fn address(id: ProcessId, moves: u32) -> SocketAddr {
     let [_, a, b, c] = (id + 1).to_be_bytes();
     SocketAddr::from((Ipv4Addr::new(10, a, b, c), 7946 + (moves % 50_000) as u16))

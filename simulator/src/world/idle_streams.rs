@@ -1,7 +1,8 @@
 //! Idle streams between processes, whose end shows that a process has ended.
 //!
-//! A crash closes all streams of a process, if the network carries the end to the other side. A stream can also be
-//! [cut](World::cut_idle_streams) while both processes live. Otherwise, a stream stays open and silent.
+//! A crash closes all streams of a process, if the network carries the end to the other side. A
+//! stream can also be [cut](World::cut_idle_streams) while both processes live. Otherwise, a stream
+//! stays open and silent.
 
 use std::time::Duration;
 
@@ -98,7 +99,8 @@ impl<W: Watch> World<W> {
         }
     }
 
-    /// Ends all idle streams of a process while it runs, as the end of a proxy does. Both sides see this end.
+    /// Ends all idle streams of a process while it runs, as the end of a proxy does. Both sides see
+    /// this end.
     pub fn cut_idle_streams(&mut self, id: ProcessId, end: StreamEnd) {
         self.trace.note(self.now, &format!("cut    idle streams of n{id}: {end:?}"));
         for stream in self.take_idle(|stream| stream.opener.0 == id || stream.acceptor.0 == id) {

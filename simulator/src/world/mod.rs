@@ -1,8 +1,8 @@
 //! The simulated world: processes, network and clock.
 //!
-//! Events happen in the order of their times. Events with the same time happen in the order in which they were
-//! scheduled. One seed determines all random numbers. So the same seed and the same calls give the same run, byte for
-//! byte. The [trace](crate::trace) shows this.
+//! Events happen in the order of their times. Events with the same time happen in the order in
+//! which they were scheduled. One seed determines all random numbers. So the same seed and the same
+//! calls give the same run, byte for byte. The [trace](crate::trace) shows this.
 
 mod carry;
 mod control;
@@ -62,7 +62,8 @@ pub struct World<W: Watch = ()> {
     /// A planted bug for tests: packets that are lost on any link.
     #[cfg(test)]
     pub(crate) lose: Option<fn(&[u8]) -> bool>,
-    /// Whether connections to running processes are refused, as by a proxy that has ended. Packets pass.
+    /// Whether connections to running processes are refused, as by a proxy that has ended. Packets
+    /// pass.
     pub refuses_streams: bool,
 }
 
@@ -141,7 +142,8 @@ impl<W: Watch> World<W> {
         self.streams
     }
 
-    /// Sets how long the answer to a push/pull takes. In this time, the push/pull counts as being served. Default zero.
+    /// Sets how long the answer to a push/pull takes. In this time, the push/pull counts as being
+    /// served. Default zero.
     pub fn set_serving_time(&mut self, time: Duration) {
         self.serving_time = time;
     }
@@ -180,7 +182,8 @@ impl<W: Watch> World<W> {
         self.run_until(self.now + time);
     }
 
-    /// Runs until `holds` returns `true`, which is checked every `every`. Returns the time, or `None` after `limit`.
+    /// Runs until `holds` returns `true`, which is checked every `every`. Returns the time, or
+    /// `None` after `limit`.
     pub fn run_until_holds(
         &mut self,
         limit: Duration,

@@ -170,7 +170,8 @@ impl<W: Watch> World<W> {
         self.drain(id);
     }
 
-    /// Sends the packets and requests of a state machine, reports its events, and schedules its next wake-up.
+    /// Sends the packets and requests of a state machine, reports its events, and schedules its
+    /// next wake-up.
     pub(super) fn drain(&mut self, id: ProcessId) {
         self.steps += 1;
         loop {

@@ -1,5 +1,5 @@
-//! The command line: errors take one line, runs are reproducible across processes, and an interrupted run prints its
-//! results.
+//! The command line: errors take one line, runs are reproducible across processes, and an
+//! interrupted run prints its results.
 
 use std::process::{Command, Output};
 

@@ -23,8 +23,8 @@ fn an_idle_cluster_makes_few_handshakes() {
     const MEMBERS: usize = 200;
     const MINUTES: u32 = 5;
     let mut world = idle_cluster(MEMBERS);
-    // Up to eight partners, whose connections both ends use, and a random member now and then. A member can be a partner
-    // on two rings.
+    // Up to eight partners, whose connections both ends use, and a random member now and then. A
+    // member can be a partner on two rings.
     let opened = world.network.handshakes() as f64 / MEMBERS as f64;
     assert!((3.9..5.0).contains(&opened), "{opened} handshakes of a node in the first minute");
     let before = world.network.handshakes();

@@ -69,7 +69,8 @@ fn assert_quiet(world: &World<Alarms>) {
     assert_eq!((&world.watch.suspected, &world.watch.dead), (&none, &none));
 }
 
-/// Stops a process, with or without a leave message, and starts one with another format in its place.
+/// Stops a process, with or without a leave message, and starts one with another format in its
+/// place.
 fn replace(world: &mut World<Alarms>, id: ProcessId, format: WireFormat, leaves: bool) {
     if leaves {
         world.leave(id);
@@ -125,14 +126,14 @@ fn each_peer_gets_packets_in_its_own_format() {
     world.run_for(60 * SECOND);
     let after = sent(&world);
     let (all, hashicorp) = (after.0 - before.0, after.1 - before.1);
-    // In each interval, each of four members pings one of three others and gets an ack. Six of the twelve pairs
-    // contain the member that reads Go's format only.
+    // In each interval, each of four members pings one of three others and gets an ack. Six of the
+    // twelve pairs contain the member that reads Go's format only.
     assert!((all * 4 / 10..all * 6 / 10).contains(&hashicorp), "{hashicorp} of {all}");
     assert_quiet(&world);
 }
 
-/// A node discards what it has stored about a member's format when its process ends. So a new process with another
-/// format is not suspected.
+/// A node discards what it has stored about a member's format when its process ends. So a new
+/// process with another format is not suspected.
 #[test]
 fn a_member_that_returns_with_another_format_is_not_suspected() {
     use WireFormat::{Hashicorp, Mixed};

@@ -41,8 +41,8 @@ fn state(world: &World<Counts>, of: ProcessId, about: &str) -> Option<NodeState>
     world.machine(of)?.member(about).map(|member| member.state)
 }
 
-/// A member that has left has an outdated view. So no member can join through it, and no member is suspected because
-/// it does not answer.
+/// A member that has left has an outdated view. So no member can join through it, and no member is
+/// suspected because it does not answer.
 #[test]
 fn a_member_that_has_left_accepts_no_joins() {
     let mut world = cluster(30);
@@ -109,7 +109,8 @@ fn a_packet_and_its_copy_are_lost_together() {
     assert!((4800..5200).contains(&lost), "{lost} of 10000 lost, expected 50 %");
 }
 
-/// A node that was away still has a leave message that all others have reaped. The member has returned since.
+/// A node that was away still has a leave message that all others have reaped. The member has
+/// returned since.
 #[test]
 fn a_returning_member_spreads_no_old_leave_message() {
     let mut world = cluster(10);

@@ -1,5 +1,5 @@
-//! Members that crash and return: at their address, at another one, or under another name. Also members whose host
-//! gets another address while they run.
+//! Members that crash and return: at their address, at another one, or under another name. Also
+//! members whose host gets another address while they run.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ fn is_back(world: &World<Conflicts>, id: ProcessId) -> bool {
     others.into_iter().all(|other| sees(world, other, id) && sees(world, id, other))
 }
 
-/// Crashes a process and starts it again soon at its address without a join. Returns the time until it is back.
+/// Crashes a process and starts it again soon at its address without a join. Returns the time until
+/// it is back.
 fn restarted_alone(n: usize, config: &Config, down: Duration, seed: u64) -> Option<Duration> {
     let mut world = cluster(n, config, seed);
     let id = (n - 1) as ProcessId;
@@ -72,8 +73,8 @@ fn a_restarted_member_is_back_within_ten_seconds_without_joining() {
     }
 }
 
-/// Crashes a process, and starts it at another address after all members have its death. It repeats failed joins, as
-/// a program does. Returns the time until it is back, and the number of conflicts.
+/// Crashes a process, and starts it at another address after all members have its death. It repeats
+/// failed joins, as a program does. Returns the time until it is back, and the number of conflicts.
 fn returns_elsewhere(n: usize, seed: u64) -> (Option<Duration>, u64) {
     let mut world = cluster(n, &Config::lan(), seed);
     let id = (n - 1) as ProcessId;
@@ -151,7 +152,8 @@ fn a_new_name_at_an_old_address_ends_the_old_name() {
     }
 }
 
-/// Moves a running member. Returns the time until all list its new address, and the number of conflicts.
+/// Moves a running member. Returns the time until all list its new address, and the number of
+/// conflicts.
 fn moves(n: usize, seed: u64, keeps_former: bool) -> (Option<Duration>, u64) {
     let mut world = cluster(n, &Config::lan(), seed);
     let id = (n - 1) as ProcessId;

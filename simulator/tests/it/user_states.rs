@@ -27,7 +27,8 @@ fn each_update_reaches_all_applications() {
     for round in 0..5 {
         (0..MEMBERS).step_by(5).for_each(|id| world.update_application(id));
         assert!(!agree(&world), "round {round}");
-        // Each exchange informs both sides, so the number of informed members nearly doubles in each interval.
+        // Each exchange informs both sides, so the number of informed members nearly doubles in
+        // each interval.
         let agreed = world.run_until_holds(interval * 12, interval, agree);
         assert!(agreed.is_some(), "round {round}");
     }

@@ -1,11 +1,12 @@
 //! A host with some members of a cluster, for tests in network namespaces.
 //!
-//! Arguments: the name of the host, its IP address, its zone (empty for none), a key (empty for none), and the address of
-//! a seed (empty for none). The program reads one command for each line:
+//! Arguments: the name of the host, its IP address, its zone (empty for none), a key (empty for
+//! none), and the address of a seed (empty for none). The program reads one command for each line:
 //!
 //! - `wait N` waits until each node lists N live members.
-//! - `load MS` lets a node change its meta every 1.5 s for that time. Two seconds later, the answer lists for each update
-//!   of any host its number, the number of nodes here that have it, and the milliseconds until the last one had it.
+//! - `load MS` lets a node change its meta every 1.5 s for that time. Two seconds later, the answer
+//!   lists for each update of any host its number, the number of nodes here that have it, and the
+//!   milliseconds until the last one had it.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -22,7 +23,8 @@ const FIRST_PORT: usize = 7000;
 /// The time between two updates of this host.
 const SPACING: Duration = Duration::from_millis(1500);
 
-/// For each update, the number of nodes that have it, and the milliseconds until the last one had it.
+/// For each update, the number of nodes that have it, and the milliseconds until the last one had
+/// it.
 type Delays = Arc<Mutex<BTreeMap<u64, (usize, f64)>>>;
 
 fn now() -> u64 {

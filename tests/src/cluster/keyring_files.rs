@@ -23,7 +23,8 @@ fn name(i: usize) -> String {
 }
 
 impl Cluster {
-    /// Prepares the cluster for the members `n000`, `n001` and so on. `configure` changes the settings of each member.
+    /// Prepares the cluster for the members `n000`, `n001` and so on. `configure` changes the
+    /// settings of each member.
     ///
     /// The first two members are the seeds. A missing keyring file is created with key 1.
     pub fn with_keyring_files(

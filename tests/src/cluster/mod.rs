@@ -31,7 +31,8 @@ pub struct Cluster {
     network: MemoryNetwork,
     rules: Rules,
     ip: IpAddr,
-    /// The running nodes of [`start_member`](Self::start_member), by number. The caller owns all other nodes.
+    /// The running nodes of [`start_member`](Self::start_member), by number. The caller owns all
+    /// other nodes.
     pub members: BTreeMap<usize, TestNode>,
     keyring_files: Option<KeyringFiles>,
 }
@@ -54,12 +55,14 @@ impl Cluster {
         }
     }
 
-    /// Creates a cluster at `10.0.0.1` on an in-memory network. Under a paused clock, the seed decides the whole run.
+    /// Creates a cluster at `10.0.0.1` on an in-memory network. Under a paused clock, the seed
+    /// decides the whole run.
     pub fn in_memory(seed: u64) -> Self {
         Self { network: MemoryNetwork::new(seed), ..Self::at(Setup::Memory, addr(0).ip()) }
     }
 
-    /// Returns the in-memory network, which injects delays, partitions and crashes. Setups with sockets do not use it.
+    /// Returns the in-memory network, which injects delays, partitions and crashes. Setups with
+    /// sockets do not use it.
     pub fn network(&self) -> &MemoryNetwork {
         &self.network
     }
@@ -79,7 +82,8 @@ impl Cluster {
         self.wrap(self.bind(self.any_port(), None))
     }
 
-    /// Binds a transport without a node that connects to nodes with key 1, also if the transport needs a key for that.
+    /// Binds a transport without a node that connects to nodes with key 1, also if the transport
+    /// needs a key for that.
     pub fn dialler(&self) -> TestTransport {
         let transport = self.transport();
         memberlist::Transport::set_cluster_keys(&transport, Arc::new(crate::keys::FirstKey));
@@ -166,8 +170,8 @@ impl Cluster {
         self.start(Builder::new(quick(name))).await
     }
 
-    /// Starts `n` nodes with the names `n0`, `n1` and so on, and joins them. `change` adjusts their [`quick`]
-    /// settings.
+    /// Starts `n` nodes with the names `n0`, `n1` and so on, and joins them. `change` adjusts their
+    /// [`quick`] settings.
     pub async fn joined_with(&self, n: usize, change: impl Fn(&mut Config)) -> Vec<TestNode> {
         let mut nodes = Vec::new();
         for i in 0..n {
@@ -225,7 +229,8 @@ pub async fn until_state(nodes: &[&TestNode], name: &str, is: NodeState) {
     until(&what, || nodes.iter().all(|node| state(node, name) == Some(is))).await;
 }
 
-/// Returns the preset for one machine at double speed. A failed member is declared dead within one to three seconds.
+/// Returns the preset for one machine at double speed. A failed member is declared dead within one
+/// to three seconds.
 pub fn quick(name: &str) -> Config {
     let mut config = Config::local(name);
     let protocol = &mut config.protocol;
@@ -240,8 +245,8 @@ pub fn quick(name: &str) -> Config {
 
 /// Returns a loopback address that no other cluster uses.
 ///
-/// Nodes send updates to the address of a dead member for a while. If all clusters shared one address, a node of
-/// another test could get the same port and accept these updates.
+/// Nodes send updates to the address of a dead member for a while. If all clusters shared one
+/// address, a node of another test could get the same port and accept these updates.
 pub fn own_loopback() -> IpAddr {
     static CLUSTERS: AtomicU32 = AtomicU32::new(0);
     allow_many_descriptors();
@@ -251,8 +256,8 @@ pub fn own_loopback() -> IpAddr {
     }
     let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
     let [_, _, process_high, process_low] = std::process::id().to_be_bytes();
-    // A process has more than 254 clusters, so their number continues in the second part. Other tests use 127.0.0.1, so
-    // this part is never 0. The last part is neither 0 nor 255.
+    // A process has more than 254 clusters, so their number continues in the second part. Other
+    // tests use 127.0.0.1, so this part is never 0. The last part is neither 0 nor 255.
     let [_, _, _, block] = ((u32::from(process_high) + number / 254) % 255 + 1).to_be_bytes();
     let [_, _, _, host] = (number % 254 + 1).to_be_bytes();
     Ipv4Addr::new(127, block, process_low, host).into()

@@ -1,6 +1,7 @@
 //! Nodes on the in-memory network whose names and addresses follow from a number.
 //!
-//! The network's seed and a node's address decide the node's random choices. So another address gives another run.
+//! The network's seed and a node's address decide the node's random choices. So another address
+//! gives another run.
 
 use std::net::SocketAddr;
 

@@ -123,7 +123,8 @@ fn a_stopped_agent_blocks_no_command_for_another_one() {
     assert!(refused.contains("several agents"), "{refused}");
 }
 
-/// Subscribes as `nc` does, which shuts down its sending side. Returns the client and the first answer.
+/// Subscribes as `nc` does, which shuts down its sending side. Returns the client and the first
+/// answer.
 pub(crate) fn subscribe(path: &str, command: &str) -> (BufReader<UnixStream>, String) {
     let mut client = UnixStream::connect(path).unwrap();
     client.set_read_timeout(Some(BOUND)).unwrap();
@@ -157,7 +158,8 @@ fn clients_of_events_block_no_command_and_free_their_places() {
     }
 }
 
-/// Answers as an agent of an earlier release, which reads no lists. Returns the lines of this number of clients.
+/// Answers as an agent of an earlier release, which reads no lists. Returns the lines of this
+/// number of clients.
 fn earlier_agent(listener: &UnixListener, clients: usize) -> Vec<String> {
     let serve = |client: UnixStream| {
         let line = BufReader::new(&client).lines().nth(1).transpose().unwrap().unwrap_or_default();
@@ -195,8 +197,8 @@ fn no_key_is_sent_to_the_socket_of_another_user() {
     set_mode(&run, 0o755);
     // Any user could have created `run`.
     set_mode(&dir.file(""), 0o777);
-    // Other users may have no access to the build directory. A copy by this process could leave the file open in the
-    // child of another test, and then it could not be executed.
+    // Other users may have no access to the build directory. A copy by this process could leave the
+    // file open in the child of another test, and then it could not be executed.
     assert!(Command::new("cp").arg(program()).arg(&copy).status().unwrap().success());
     let run_as = |user: u32, args: &[&str]| {
         let mut command = Command::new(&copy);

@@ -1,7 +1,8 @@
-//! Crashes of real processes, which their closed streams show. Firewalls and stopped processes must not look like them.
+//! Crashes of real processes, which their closed streams show. Firewalls and stopped processes must
+//! not look like them.
 //!
-//! The tests with firewalls create network namespaces. They need root, `ip` and `nft`, so they run only with
-//! `-- --ignored`.
+//! The tests with firewalls create network namespaces. They need root, `ip` and `nft`, so they run
+//! only with `-- --ignored`.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -20,8 +21,8 @@ use crate::tls::{certs, quic, tls_files};
 /// With these settings, probes need at least 30 s to find a failure.
 const SLOW_PROBES: &str = "[protocol]\npreset = \"lan\"\nprobe_interval = \"15s\"\n";
 
-/// Waits until the process at this address has accepted an idle stream from each of `others` members. `read` returns
-/// the content of `/proc/net/tcp`.
+/// Waits until the process at this address has accepted an idle stream from each of `others`
+/// members. `read` returns the content of `/proc/net/tcp`.
 fn until_watched(addr: &str, others: usize, read: impl Fn() -> String) {
     let addr: SocketAddrV4 = addr.parse().unwrap();
     let ip = u32::from_ne_bytes(addr.ip().octets());
@@ -36,7 +37,8 @@ fn until_watched(addr: &str, others: usize, read: impl Fn() -> String) {
     }
 }
 
-/// Waits until a process has this number of lasting TCP connections. Those of a join or a handshake come and go.
+/// Waits until a process has this number of lasting TCP connections. Those of a join or a handshake
+/// come and go.
 fn until_connected(agent: &Agent, count: usize) {
     let sockets = || -> Vec<String> {
         let files = std::fs::read_dir(format!("/proc/{}/fd", agent.child.id())).unwrap();
@@ -111,8 +113,8 @@ fn a_killed_process_is_dead_at_once_over_quic() {
     dies_and_returns(|name| quic(&out, name, &more), |d| until_watched(&d.addr, 3, connections));
 }
 
-/// Kills the last of four agents with these flags, once `until_ready` returns. The others must know its death at once, and
-/// its restart.
+/// Kills the last of four agents with these flags, once `until_ready` returns. The others must know
+/// its death at once, and its restart.
 fn dies_and_returns(flags: impl Fn(&str) -> Vec<String>, until_ready: impl Fn(&Agent)) {
     let mut agents = cluster_with(["a", "b", "c", "d"], &flags);
     let addr = agents[3].addr.clone();
@@ -179,7 +181,8 @@ fn firewall(rules: &str) -> String {
     format!("table ip t {{\nchain i {{\ntype filter hook input priority 0\n{rules}}}\n}}\n")
 }
 
-/// Starts five agents on one host with a firewall, and returns the deaths that the others report about `e`.
+/// Starts five agents on one host with a firewall, and returns the deaths that the others report
+/// about `e`.
 fn deaths_after(rules: &str, act: impl Fn(&Agent, &Namespaces), time: Duration) -> Vec<Value> {
     let hosts = Namespaces::new(1);
     let addrs = ["127.0.0.1:7946", "127.0.0.2:7946", "127.0.0.3:7946", "127.0.0.4:7946"];
@@ -223,7 +226,8 @@ fn a_firewall_that_rejects_tcp_kills_no_member() {
     assert!(deaths.is_empty(), "{deaths:?}");
 }
 
-/// The member cannot be reached at all. Probes declare it dead, as before, and not its closed streams.
+/// The member cannot be reached at all. Probes declare it dead, as before, and not its closed
+/// streams.
 #[test]
 #[ignore = "needs root, to make network namespaces, and nft"]
 fn a_firewall_that_rejects_everything_does_not_look_like_a_crash() {

@@ -94,7 +94,8 @@ impl Pod {
         Self { agent, http: SocketAddr::new(ip.parse().unwrap(), port).to_string() }
     }
 
-    /// Waits until the manifest's probe of this kind has the status, and a body that contains `reason`.
+    /// Waits until the manifest's probe of this kind has the status, and a body that contains
+    /// `reason`.
     fn probe(&self, kind: &str, status: u16, reason: &str) {
         let manifest = deploy("kubernetes.yaml");
         let (_, probe) = manifest.split_once(&format!("{kind}Probe:")).unwrap();
@@ -244,7 +245,8 @@ fn a_foreign_certificate_makes_only_the_joining_pod_not_ready() {
 
 #[test]
 fn the_image_has_the_version_as_its_tag() {
-    // Without a registry in the name, podman assumes `localhost`, and Kubernetes assumes `docker.io`.
+    // Without a registry in the name, podman assumes `localhost`, and Kubernetes assumes
+    // `docker.io`.
     let image = format!("localhost/memberlist-agent:{}", env!("CARGO_PKG_VERSION"));
     assert!(deploy("kubernetes.yaml").contains(&format!("image: {image}\n")));
     assert!(deploy("Containerfile").contains(&format!("-t {image} ")));

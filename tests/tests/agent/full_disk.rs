@@ -77,7 +77,8 @@ fn lines_lost_on_a_full_disk_are_counted_once_it_has_space() {
     let mut input = agent.stdin.take().unwrap();
     let in_namespace = |file: &str| format!("/proc/{}/root{disk}/{file}", agent.id());
 
-    // An answer to `help` has more than 1 KiB. Some answers may come after the removal, so all of them fit the disk.
+    // An answer to `help` has more than 1 KiB. Some answers may come after the removal, so all of
+    // them fit the disk.
     input.write_all(&b"help\n".repeat(8)).unwrap();
     logged(&mut log, "could not write to standard output");
     fs::remove_file(in_namespace("other")).unwrap();

@@ -1,5 +1,5 @@
-//! Agents on hosts with container bridges, without a network at first, with changing addresses, and behind a port
-//! mapping.
+//! Agents on hosts with container bridges, without a network at first, with changing addresses, and
+//! behind a port mapping.
 //!
 //! The hosts are network namespaces, which need root.
 
@@ -161,7 +161,8 @@ fn a_lost_address_is_reported() {
     until_answer_contains(&mut a, "health", "no longer has the address 10.99.0.1:7946");
 }
 
-/// Repeats a command until its answer contains this text. Before a member is known, the answer is an error.
+/// Repeats a command until its answer contains this text. Before a member is known, the answer is
+/// an error.
 pub(crate) fn until_answer_contains(agent: &mut Agent, question: &str, text: &str) {
     let event = question.split(' ').next().unwrap();
     let deadline = Instant::now() + BOUND;
@@ -205,8 +206,9 @@ fn addresses_that_cannot_work_are_reported() {
     );
 }
 
-/// Returns two hosts with a router between them, which maps one of its ports to the second host. The router replaces
-/// the source address of the second host. With `hides_senders`, it also replaces that of the first host.
+/// Returns two hosts with a router between them, which maps one of its ports to the second host.
+/// The router replaces the source address of the second host. With `hides_senders`, it also
+/// replaces that of the first host.
 fn behind_a_mapping(port: u16, hides_senders: bool) -> Namespaces {
     let hosts = Namespaces::new(3);
     for (host, interface, addr) in [(0, "va", "10.99.1.1/24"), (1, "vb", "10.99.2.1/24")] {

@@ -26,8 +26,8 @@ pub(crate) fn fingerprint(key: &str) -> String {
     SecretKey::from_base64(key).unwrap().fingerprint().to_string()
 }
 
-/// Returns the answer to `keys list`: each fingerprint, with the number of members that have the key, and of those that
-/// encrypt with it.
+/// Returns the answer to `keys list`: each fingerprint, with the number of members that have the
+/// key, and of those that encrypt with it.
 pub(crate) fn keys(agent: &mut Agent) -> Vec<(String, u64, u64)> {
     let answer = agent.ask("keys list", "keys");
     assert_eq!(answer["done"], answer["members"], "{answer}");
@@ -159,8 +159,8 @@ fn a_keyring_file_is_created_and_updated() {
     }
 }
 
-/// First the agents accept the key and the label, then they send them, then they require them. Each step restarts one
-/// agent after another.
+/// First the agents accept the key and the label, then they send them, then they require them. Each
+/// step restarts one agent after another.
 #[test]
 fn a_running_cluster_changes_to_encryption_and_a_label() {
     let key = keygen(&[]);
@@ -182,7 +182,8 @@ fn a_running_cluster_changes_to_encryption_and_a_label() {
             let join = ["--preset", "local", "--join", &other.addr];
             let mut new = Agent::start(name, &[&join[..], &flags].concat());
             new.event("joined");
-            // Both must know each other before the next one leaves. Otherwise its leave message reaches no member.
+            // Both must know each other before the next one leaves. Otherwise its leave message
+            // reaches no member.
             new.event_of("join", other.name);
             other.event_of("join", name);
             *old = new;

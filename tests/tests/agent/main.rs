@@ -1,6 +1,7 @@
 //! Tests of the agent program, which they drive like a script.
 //!
-//! The tests wait for lines of output, not for fixed times. Each wait has a limit that only a faulty agent reaches.
+//! The tests wait for lines of output, not for fixed times. Each wait has a limit that only a
+//! faulty agent reaches.
 #![cfg(unix)]
 
 mod control;
@@ -119,7 +120,8 @@ fn a_stopped_agent_is_declared_dead_with_a_reason() {
 #[test]
 fn signals_and_quit_send_a_leave_message() {
     let [mut a, b, c, d] = cluster(["a", "b", "c", "d"], &["--preset", "local"]);
-    // The agents leave one after another. A leave message goes to two members, which must be alive to forward it.
+    // The agents leave one after another. A leave message goes to two members, which must be alive
+    // to forward it.
     for (mut agent, signal) in [(b, Some("SIGTERM")), (c, Some("SIGINT")), (d, None)] {
         match signal {
             Some(signal) => agent.signal(signal.trim_start_matches("SIG")),

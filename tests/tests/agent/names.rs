@@ -1,6 +1,7 @@
 //! `/etc/hosts` and `/etc/resolv.conf` change while an agent runs.
 //!
-//! Replacing these files for one process takes root and a mount namespace, so the test runs by `-- --ignored`.
+//! Replacing these files for one process takes root and a mount namespace, so the test runs by
+//! `-- --ignored`.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -14,10 +15,12 @@ use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::namespaces::Namespaces;
 
-/// A loopback address that no other test uses. It is needed because the port of name servers is fixed.
+/// A loopback address that no other test uses. It is needed because the port of name servers is
+/// fixed.
 const NAME_SERVER: &str = "127.99.53.53";
 
-/// Answers all A queries with 127.0.0.1, and other queries with no records, until the test process exits.
+/// Answers all A queries with 127.0.0.1, and other queries with no records, until the test process
+/// exits.
 fn serve_names() {
     let socket = UdpSocket::bind((NAME_SERVER, 53)).unwrap();
     thread::spawn(move || {
@@ -65,7 +68,8 @@ fn changed_hosts_and_name_servers_are_used_at_once() {
     node.ask(&join("two.test"), "joined");
 }
 
-/// `inet_aton` reads `127.1` as an address. No name server knows it, so only the system's resolver can resolve it.
+/// `inet_aton` reads `127.1` as an address. No name server knows it, so only the system's resolver
+/// can resolve it.
 #[test]
 #[ignore = "needs root, to create a network namespace"]
 fn the_resolver_of_the_system_is_the_last_resort() {

@@ -1,6 +1,7 @@
 //! Agents on a path that silently drops large packets.
 //!
-//! The test creates network namespaces. This needs root and `ip`, so it runs only with `-- --ignored`.
+//! The test creates network namespaces. This needs root and `ip`, so it runs only with
+//! `-- --ignored`.
 
 use std::time::Instant;
 
@@ -12,11 +13,12 @@ use serde_json::Value;
 use crate::namespaces::Namespaces;
 
 const MESSAGES: usize = 50;
-/// A broadcast of this size takes more than 1,280 bytes with all headers, and less than an Ethernet frame holds.
+/// A broadcast of this size takes more than 1,280 bytes with all headers, and less than an Ethernet
+/// frame holds.
 const MESSAGE_BYTES: usize = 1251;
 
-/// Two hosts. The link carries 1,280 bytes towards the second one: larger packets vanish, and no ICMP message
-/// tells the sender.
+/// Two hosts. The link carries 1,280 bytes towards the second one: larger packets vanish, and no
+/// ICMP message tells the sender.
 fn narrow_path() -> Namespaces {
     let hosts = Namespaces::new(2);
     hosts.link((0, "v0"), (1, "v0"));

@@ -33,7 +33,8 @@ fn agents_over_tcp_use_certificates() {
     agents[0].ask("tls reload", "tls");
 }
 
-/// Nobody can dial `c`. It stays a member, and messages reach it over the connections that it opens.
+/// Nobody can dial `c`. It stays a member, and messages reach it over the connections that it
+/// opens.
 #[test]
 fn a_node_behind_nat_stays_a_member() {
     let mut agents = cluster_with(["a", "b", "c"], |name| {

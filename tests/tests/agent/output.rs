@@ -26,7 +26,8 @@ fn a_closed_output_stops_the_agent_with_a_reason() {
     output.read_line(&mut String::new()).unwrap();
     drop(output);
     let mut input = child.stdin.take().unwrap();
-    // A process that another test starts holds the pipe until its `exec`. So the first answer may still be written.
+    // A process that another test starts holds the pipe until its `exec`. So the first answer may
+    // still be written.
     std::thread::spawn(move || {
         while input.write_all(b"members\n").is_ok() {
             std::thread::sleep(Duration::from_millis(50));

@@ -18,7 +18,8 @@ shows_crashes = true
 bind_addr = "127.0.0.1:0"
 "#;
 
-/// Returns the command for an agent with these settings. Its working directory has the key in both formats.
+/// Returns the command for an agent with these settings. Its working directory has the key in both
+/// formats.
 fn command(dir: &TempDir, settings: &str, flags: &[&str]) -> Command {
     fs::write(dir.file("join.json"), format!("[{KEY:?}]")).unwrap();
     fs::write(dir.file("join.key"), format!("{KEY}\n")).unwrap();

@@ -193,7 +193,8 @@ fn settings_change_at_run_time_and_invalid_changes_have_no_effect() {
     assert_eq!(agent.ask("settings", "settings")["settings"], settings);
 }
 
-/// Prints the settings of a file, writes the output to the file, and prints it again. Returns both outputs.
+/// Prints the settings of a file, writes the output to the file, and prints it again. Returns both
+/// outputs.
 fn printed_twice(file: &str) -> [String; 2] {
     [(); 2].map(|()| {
         let printed = run_to_end(&["--config", file, "--print-config"]);

@@ -1,4 +1,5 @@
-//! Agents over QUIC: creating certificates, joining with valid and invalid ones, and replacing them.
+//! Agents over QUIC: creating certificates, joining with valid and invalid ones, and replacing
+//! them.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -81,8 +81,8 @@ impl Cluster {
         (0..HOSTS).map(sent).sum()
     }
 
-    /// Returns the bytes that a node sends to other hosts in a second while there are two updates a second, and the
-    /// median time in milliseconds until all nodes have an update.
+    /// Returns the bytes that a node sends to other hosts in a second while there are two updates a
+    /// second, and the median time in milliseconds until all nodes have an update.
     fn measure(&mut self) -> (f64, f64) {
         let before = self.bytes();
         for host in &mut self.hosts {

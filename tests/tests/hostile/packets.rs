@@ -137,8 +137,8 @@ fn alive<'a>(node: &'a str, addr: SocketAddr, incarnation: u32) -> Message<'a> {
     })
 }
 
-/// All nodes receive forged updates about the members, which refute them. Incarnations that a member could not refute
-/// are rejected.
+/// All nodes receive forged updates about the members, which refute them. Incarnations that a
+/// member could not refute are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forged_updates_are_refuted_or_rejected() {
     let (cluster, nodes) = cluster(5000, |config| {
@@ -171,14 +171,15 @@ async fn forged_updates_are_refuted_or_rejected() {
             && stats.drops(DropReason::IncarnationJump) > 0
     })
     .await;
-    // A forged leave message and then an alive message at another address do move a member. It does not answer there,
-    // is declared dead and reaped, and then returns at its real address.
+    // A forged leave message and then an alive message at another address do move a member. It does
+    // not answer there, is declared dead and reaped, and then returns at its real address.
     agree(&all).await;
     assert!(all.iter().all(|node| node.local_member().unwrap().incarnation < 1 << 12));
     newcomer_joins(&cluster, &nodes).await;
 }
 
-/// An attacker invents members. They fill the table up to its limit, and are declared dead after some time.
+/// An attacker invents members. They fill the table up to its limit, and are declared dead after
+/// some time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invented_members_do_not_replace_real_ones() {
     const LIMIT: usize = 40;

@@ -153,8 +153,8 @@ async fn hostile_streams_are_closed_at_their_deadline() {
     newcomer_joins(&cluster, &nodes).await;
 }
 
-/// The victim must read the rest of the data before it closes the connection. Closing it with unread data would reset
-/// it, and the answer could be lost.
+/// The victim must read the rest of the data before it closes the connection. Closing it with
+/// unread data would reset it, and the answer could be lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_is_still_sending_receives_the_error() {
     let cluster = memberlist_tests::Cluster::new(Setup::Net);
@@ -169,8 +169,8 @@ async fn a_peer_that_is_still_sending_receives_the_error() {
     }
 }
 
-/// Some streams above the limit are read for a moment, the others are closed at once, and all are counted. A join gets
-/// a busy answer, and succeeds when there is room again.
+/// Some streams above the limit are read for a moment, the others are closed at once, and all are
+/// counted. A join gets a busy answer, and succeeds when there is room again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_above_the_limit_are_rejected() {
     const LIMIT: usize = 4;
@@ -244,8 +244,8 @@ async fn a_stream_is_closed_if_its_answer_is_not_read() {
     assert!((1..=1 + failed_joins).contains(&failed), "{failed}, with {failed_joins} failed joins");
 }
 
-/// A Go node with another label, other keys or another wire format closes a stream without reading it. The error names
-/// these reasons, whether or not the connection was reset.
+/// A Go node with another label, other keys or another wire format closes a stream without reading
+/// it. The error names these reasons, whether or not the connection was reset.
 #[tokio::test]
 async fn the_error_explains_a_seed_that_closes_the_stream_unread() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

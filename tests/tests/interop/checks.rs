@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::go_peer;
 use crate::nodes::{Kind, members_until, two};
 
-/// Waits until every node lists exactly these nodes as alive, with their addresses and this meta. Go peers also list
-/// protocol versions, which `versions` returns.
+/// Waits until every node lists exactly these nodes as alive, with their addresses and this meta.
+/// Go peers also list protocol versions, which `versions` returns.
 pub(crate) fn agree(all: &mut [Process], meta: &str, versions: impl Fn(&str) -> u8) {
     let mut members: Vec<(&str, String)> =
         all.iter().map(|node| (node.name, node.addr.clone())).collect();
@@ -65,7 +65,8 @@ pub(crate) fn message(from: &mut Process, to: &mut Process) {
     }
 }
 
-/// Checks messages, pings, broadcasts and changes of the meta between the nodes at these positions, in both directions.
+/// Checks messages, pings, broadcasts and changes of the meta between the nodes at these positions,
+/// in both directions.
 pub(crate) fn everything(all: &mut [Process], one: usize, other: usize) {
     for (from, to) in [(one, other), (other, one)] {
         let (from, to) = two(all, from, to);

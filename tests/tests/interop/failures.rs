@@ -21,7 +21,8 @@ fn take(all: &mut Vec<Process>, name: &str) -> Process {
     all.remove(place)
 }
 
-/// Waits until a node suspects another one. Go has no event for that, so its list of members is polled.
+/// Waits until a node suspects another one. Go has no event for that, so its list of members is
+/// polled.
 fn suspects(node: &mut Process, name: &str) {
     match Kind::of(node.name) {
         Kind::Go => drop(sees(node, name, "suspect")),
@@ -61,7 +62,8 @@ fn crashed_nodes_are_declared_dead_and_may_return() {
         for node in &mut all {
             assert_eq!(gone(node, name)["state"], "dead", "{}", node.name);
         }
-        // The node returns at the same address. Go members reject a dead member's name at another one.
+        // The node returns at the same address. Go members reject a dead member's name at another
+        // one.
         let mut back = Kind::of(name).start(name, &addr, &sealed(), &[]);
         join(&mut back, &all[0].addr);
         for node in &mut all {

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use crate::nodes::any_port;
 
-/// Returns the program that `MEMBERLIST_GO_PEER` names, or builds it. Go rebuilds only what has changed.
+/// Returns the program that `MEMBERLIST_GO_PEER` names, or builds it. Go rebuilds only what has
+/// changed.
 pub(crate) fn program() -> &'static Path {
     static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let program = PROGRAM.get_or_init(|| match std::env::var_os("MEMBERLIST_GO_PEER") {
@@ -32,7 +33,8 @@ fn build() -> Result<PathBuf, String> {
     let this = std::env::current_exe().unwrap();
     let program = this.parent().and_then(Path::parent).unwrap().join("go-peer");
     let built = Command::new("go")
-        // The program does not need its commit. Reading it fails if Git does not trust the directory.
+        // The program does not need its commit. Reading it fails if Git does not trust the
+        // directory.
         .args(["build", "-buildvcs=false", "-o"])
         .args([program.as_path(), Path::new(".")])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/go-peer"))
@@ -86,7 +88,8 @@ pub(crate) fn ended(mut peer: Process) -> End {
     End { status, remaining, warnings }
 }
 
-/// Decodes these cases with Go's library. Each one is a `packet` or a `stream`, without label and encryption.
+/// Decodes these cases with Go's library. Each one is a `packet` or a `stream`, without label and
+/// encryption.
 ///
 /// Returns the leaves of each case: its messages, without the layers around them.
 pub(crate) fn decode(cases: &[(&str, Vec<u8>)]) -> Vec<Value> {

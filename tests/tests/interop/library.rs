@@ -1,4 +1,5 @@
-//! A node in this process and a Go peer: payloads that a command line cannot contain, and callbacks.
+//! A node in this process and a Go peer: payloads that a command line cannot contain, and
+//! callbacks.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

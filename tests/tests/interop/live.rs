@@ -1,5 +1,5 @@
-//! Clusters of Go peers and agents, with each option that both have. The nodes join, exchange messages, leave and
-//! return.
+//! Clusters of Go peers and agents, with each option that both have. The nodes join, exchange
+//! messages, leave and return.
 
 use memberlist_tests::process::Process;
 use memberlist_tests::program::KEY;
@@ -24,7 +24,8 @@ fn names(go: usize, agents: usize, agent_first: bool) -> Vec<&'static str> {
     names
 }
 
-/// Runs all checks with a cluster of these nodes. `protocol` returns the protocol version of a node.
+/// Runs all checks with a cluster of these nodes. `protocol` returns the protocol version of a
+/// node.
 fn live(names: &[&'static str], go: &Options, agents: &Options, protocol: fn(&str) -> u8) {
     let options: Vec<Options> = names
         .iter()
@@ -150,7 +151,8 @@ fn ten_nodes_of_each_kind_form_a_cluster() {
     alike(&names(10, 10, false), sealed);
 }
 
-/// Half of the nodes are one step further than the others, for each step from plaintext to encryption.
+/// Half of the nodes are one step further than the others, for each step from plaintext to
+/// encryption.
 #[test]
 #[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_in_each_step_to_encryption() {
@@ -184,7 +186,8 @@ fn clusters_work_over_ipv6() {
     checks::end(all);
 }
 
-/// Nodes with protocol version 1 assume that all nodes have the same port. They also pad what they encrypt.
+/// Nodes with protocol version 1 assume that all nodes have the same port. They also pad what they
+/// encrypt.
 #[test]
 #[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_with_protocol_version_1() {

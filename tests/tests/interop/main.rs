@@ -1,7 +1,8 @@
 //! Tests with HashiCorp's Go memberlist itself. They need Go, and run with
 //! `cargo test --workspace --test interop -- --ignored`.
 //!
-//! Most of them start clusters of Go peers (`tests/go-peer`) and agents. The names of agents begin with r.
+//! Most of them start clusters of Go peers (`tests/go-peer`) and agents. The names of agents begin
+//! with r.
 //!
 //! | module | tests |
 //! |---|---|

@@ -14,7 +14,8 @@ use crate::go_peer;
 
 /// Returns an address with port 0, at an IP address that only this test uses.
 ///
-/// Nodes of an ended test may still get packets for a while. Those must not reach the nodes of another test.
+/// Nodes of an ended test may still get packets for a while. Those must not reach the nodes of
+/// another test.
 pub(crate) fn any_port() -> String {
     thread_local! {
         static OWN: IpAddr = own_loopback();
@@ -24,7 +25,8 @@ pub(crate) fn any_port() -> String {
 
 /// The preset for tests in which all nodes must receive a leave message.
 ///
-/// With the preset `local`, a node sends each update only twice. In a small cluster, a node sometimes misses it.
+/// With the preset `local`, a node sends each update only twice. In a small cluster, a node
+/// sometimes misses it.
 pub(crate) const RELIABLE_PRESET: &str = "lan";
 
 /// The program of a node.
@@ -188,7 +190,8 @@ pub(crate) fn join(node: &mut Process, addr: &str) {
     node.ask(&format!("join {addr}"), "joined");
 }
 
-/// Waits until a node reports that a member is gone. The field `state` of the event is `dead` or `left`.
+/// Waits until a node reports that a member is gone. The field `state` of the event is `dead` or
+/// `left`.
 pub(crate) fn gone(node: &mut Process, name: &str) -> Value {
     let what = format!("the end of {name}");
     node.wait(&what, |line| {

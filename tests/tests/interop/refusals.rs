@@ -1,4 +1,5 @@
-//! Go peers and agents that cannot form a cluster. Both keep running, and the agent reports the reason.
+//! Go peers and agents that cannot form a cluster. Both keep running, and the agent reports the
+//! reason.
 
 use memberlist_tests::program::KEY;
 
@@ -10,8 +11,8 @@ const CLOSED: &str = "another label, other keys or another wire format";
 
 /// Lets an agent and a Go peer try to join each other, which must fail.
 ///
-/// The agent's error contains `ours`. The Go peer's error contains `gos`, which is the answer of the agent unless Go
-/// detects the reason itself. The agent must have counted a drop as `counter`.
+/// The agent's error contains `ours`. The Go peer's error contains `gos`, which is the answer of
+/// the agent unless Go detects the reason itself. The agent must have counted a drop as `counter`.
 fn reject_each_other(agent: &Options, go: &Options, ours: &str, gos: &str, counter: &str) {
     let (mut agent, mut peer) = (start("r0", agent), start("g0", go));
     agent.say(&format!("join {}", peer.addr));

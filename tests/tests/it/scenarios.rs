@@ -1,10 +1,10 @@
-//! The setups that run the scenarios. A scenario is a function that takes a `Setup`, and panics if a
-//! check fails.
+//! The setups that run the scenarios. A scenario is a function that takes a `Setup`, and panics if
+//! a check fails.
 //!
 //! A file lists its scenarios with [`scenarios`], by their kind. Each scenario becomes one test for
 //! each setup, in a module such as `over_quic_with_keys`. A setup that `repeats` a similar one runs
-//! only the kinds about connections, crashes, keys and certificates by default. `.ci/full transports`
-//! runs the others.
+//! only the kinds about connections, crashes, keys and certificates by default.
+//! `.ci/full transports` runs the others.
 
 /// Makes the tests of a file's scenarios. [`setup`] has the kinds.
 macro_rules! scenarios {
@@ -118,8 +118,8 @@ macro_rules! setup {
     };
 }
 
-/// Makes a test of each scenario. Makes none if the first brackets hold a reason. If the second ones name a similar
-/// setup, the tests are ignored by default.
+/// Makes a test of each scenario. Makes none if the first brackets hold a reason. If the second
+/// ones name a similar setup, the tests are ignored by default.
 ///
 /// | runtime | threads | clock |
 /// |---|---|---|

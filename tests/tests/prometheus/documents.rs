@@ -59,7 +59,8 @@ pub(crate) fn with_other_names(text: &str) -> String {
     changed + rest
 }
 
-/// Checks that the series of a query exist, and that the query has both names of each. Returns the number of names.
+/// Checks that the series of a query exist, and that the query has both names of each. Returns the
+/// number of names.
 fn check(query: &str) -> usize {
     let words = metrics_in(query);
     let all = all_series();

@@ -1,4 +1,5 @@
-//! Metrics in Prometheus: their names, and whether the dashboard and the alerts in `docs` work with them.
+//! Metrics in Prometheus: their names, and whether the dashboard and the alerts in `docs` work with
+//! them.
 
 mod documents;
 mod exporter;

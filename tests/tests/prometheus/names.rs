@@ -1,4 +1,5 @@
-//! The names that the Prometheus exporter gives to the metrics of the catalogue, with version 0.25 of `metrics`.
+//! The names that the Prometheus exporter gives to the metrics of the catalogue, with version 0.25
+//! of `metrics`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -24,7 +24,8 @@ pub(crate) const CLUSTER: &str = "blue";
 pub(crate) enum Clock {
     /// In-memory nodes run for [`INTERVAL`] between two scrapes, on the paused clock of tokio.
     Virtual,
-    /// The nodes run in real time. The scrapes follow each other at once, and are laid out [`INTERVAL`] apart.
+    /// The nodes run in real time. The scrapes follow each other at once, and are laid out
+    /// [`INTERVAL`] apart.
     Stretched,
 }
 
@@ -95,7 +96,8 @@ impl Scraper {
         node
     }
 
-    /// Starts and joins `n` scraped nodes, named `n0`, `n1` and so on. `change` adjusts their LAN settings.
+    /// Starts and joins `n` scraped nodes, named `n0`, `n1` and so on. `change` adjusts their LAN
+    /// settings.
     pub(crate) async fn joined_with(
         &mut self,
         cluster: &Cluster,
@@ -117,7 +119,8 @@ impl Scraper {
         self.joined_with(cluster, n, |_| {}).await
     }
 
-    /// Ends a node and its exporter, as the exit of its process does. The node sends no leave message.
+    /// Ends a node and its exporter, as the exit of its process does. The node sends no leave
+    /// message.
     pub(crate) async fn kill(&mut self, node: &TestNode) {
         self.targets.retain(|target| target.node.addr() != node.addr());
         node.shutdown().await;
@@ -128,8 +131,8 @@ impl Scraper {
         self.run_with(minutes, async || {}).await;
     }
 
-    /// Works like [`run`](Self::run), and calls `step` before each scrape. In virtual time, `step` must end within
-    /// [`INTERVAL`].
+    /// Works like [`run`](Self::run), and calls `step` before each scrape. In virtual time, `step`
+    /// must end within [`INTERVAL`].
     pub(crate) async fn run_with(&mut self, minutes: u64, mut step: impl AsyncFnMut()) {
         for _ in 0..minutes * 60 / INTERVAL.as_secs() {
             let due = tokio::time::Instant::now() + INTERVAL;
@@ -179,7 +182,8 @@ impl Scraper {
     }
 
     fn values(&self, series: &str, values: &BTreeMap<u32, f64>) -> String {
-        // The clock of promtool starts at Unix time 0, so dates move by the same offset as the scrapes.
+        // The clock of promtool starts at Unix time 0, so dates move by the same offset as the
+        // scrapes.
         let is_date = name_of(series) == "memberlist_tls_expiry";
         let offset = self.started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64();
         let value = |scrape: u32| match values.get(&scrape) {
@@ -194,7 +198,8 @@ impl Scraper {
 }
 
 impl Target {
-    /// Waits until the metrics show the current state. A node updates them after a command, and before the next one.
+    /// Waits until the metrics show the current state. A node updates them after a command, and
+    /// before the next one.
     async fn update_metrics(&self) {
         for _ in 0..2 {
             self.node.stats().await.unwrap();

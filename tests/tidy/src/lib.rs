@@ -1,4 +1,5 @@
-//! Checks of the repository's files. This package has no dependencies, so they run without a build of the library.
+//! Checks of the repository's files. This package has no dependencies, so they run without a build
+//! of the library.
 #![cfg(test)]
 
 mod documents;

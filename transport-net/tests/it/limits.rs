@@ -25,7 +25,8 @@ async fn sources_that_are_not_allowed_are_dropped() {
 
     let to = closed.advertise_addr();
     blocked.send_packet(&to.into(), b"from a blocked source").await.unwrap();
-    // Packets over loopback keep their order, so the blocked packet was handled before the allowed one.
+    // Packets over loopback keep their order, so the blocked packet was handled before the allowed
+    // one.
     assert_eq!(exchange(&allowed, to, &closed, b"hello").await, allowed.advertise_addr());
     assert_eq!(closed.stats().packets_dropped_not_allowed, 1);
 

@@ -1,4 +1,5 @@
-//! Adds new connections to the pool, and handles connections that end or whose peer changes its address.
+//! Adds new connections to the pool, and handles connections that end or whose peer changes its
+//! address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ impl Shared {
     /// Adds a new connection to the pool, and starts to receive on it.
     pub(crate) fn admit(self: &Arc<Self>, conn: &Arc<Conn>) -> Result<(), CloseCode> {
         let mut pool = lock(&self.pool);
-        // The certificates are read under the pool's lock, so that later reloads find the connection in the pool.
+        // The certificates are read under the pool's lock, so that later reloads find the
+        // connection in the pool.
         let certificates = self.certificates.load();
         // A reload during the handshake has not checked this connection.
         let is_late = conn.generation < certificates.generation;
@@ -85,7 +87,8 @@ impl Shared {
         }
     }
 
-    /// Lets a connection claim the advertised address of its peer, once, and checks whether that address answers.
+    /// Lets a connection claim the advertised address of its peer, once, and checks whether that
+    /// address answers.
     pub(crate) fn claim(self: &Arc<Self>, conn: &Arc<Conn>) {
         let Some(addr) = conn.claimed_addr() else { return };
         // No peer may claim this node's own address, and only the first packet of a connection
@@ -134,8 +137,8 @@ impl Shared {
     }
 }
 
-/// Returns whether the peer rejected a connection right after the handshake, because of the certificate, the name or a
-/// limit.
+/// Returns whether the peer rejected a connection right after the handshake, because of the
+/// certificate, the name or a limit.
 fn refused_at_once(conn: &Conn, reason: &ConnectionError) -> bool {
     if !conn.dialled || is_abandoned(reason) {
         return false;

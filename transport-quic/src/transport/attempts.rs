@@ -1,8 +1,9 @@
 //! The handshakes that one dial starts until its peer answers.
 //!
-//! QUIC pads each datagram of an unanswered handshake to 1,200 bytes, and sends ten of them in 5 s. A node keeps checking lost
-//! members and seeds, so those datagrams would far exceed its other traffic. A packet to a lost host therefore causes only one
-//! datagram, as it does over UDP, and a stream to a lost seed causes two.
+//! QUIC pads each datagram of an unanswered handshake to 1,200 bytes, and sends ten of them in 5 s.
+//! A node keeps checking lost members and seeds, so those datagrams would far exceed its other
+//! traffic. A packet to a lost host therefore causes only one datagram, as it does over UDP, and a
+//! stream to a lost seed causes two.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,17 +20,19 @@ use crate::endpoint::{Certificates, transport_config};
 use crate::error::DialError;
 use crate::pool::Dialling;
 
-/// The time after which a further handshake starts, if the first one has no answer. Each restart doubles the time.
+/// The time after which a further handshake starts, if the first one has no answer. Each restart
+/// doubles the time.
 ///
-/// QUIC repeats its first packet at ever longer intervals. So a peer that starts late would be reached only after a
-/// long delay.
+/// QUIC repeats its first packet at ever longer intervals. So a peer that starts late would be
+/// reached only after a long delay.
 const RESTART_AFTER: Duration = Duration::from_millis(1500);
 /// The age, in initial round trips, at which QUIC repeats a first packet for the first time.
 const REPEAT_ROUND_TRIPS: u32 = 3;
-/// The age, in initial round trips, at which QUIC repeats a first packet for the second time. Until then, a further
-/// caller needs no handshake of its own.
+/// The age, in initial round trips, at which QUIC repeats a first packet for the second time. Until
+/// then, a further caller needs no handshake of its own.
 const YOUNG_ROUND_TRIPS: u32 = 9;
-/// An initial round trip with which QUIC repeats nothing for 30 s. The peer's first answer replaces it.
+/// An initial round trip with which QUIC repeats nothing for 30 s. The peer's first answer replaces
+/// it.
 const UNREPEATED_RTT: Duration = Duration::from_secs(10);
 
 /// A handshake that the peer has answered, and the time of its start.
@@ -88,7 +91,8 @@ impl Attempts<'_> {
         Ok((connecting, began))
     }
 
-    /// Starts a handshake for each further packet, but not before QUIC would have repeated its first packet.
+    /// Starts a handshake for each further packet, but not before QUIC would have repeated its
+    /// first packet.
     async fn for_further_packets(&self) -> Answered {
         let first_gap = self.shared.config.initial_rtt * REPEAT_ROUND_TRIPS;
         let mut gaps = Backoff::new(first_gap, Duration::MAX);
@@ -157,7 +161,8 @@ impl Attempts<'_> {
         }
     }
 
-    /// Waits for this time, or for a further caller, which may have found a new process at the address.
+    /// Waits for this time, or for a further caller, which may have found a new process at the
+    /// address.
     async fn until_restart(&self, wait: Duration, callers: &mut watch::Receiver<bool>) {
         let further_caller = async {
             sleep(self.shared.config.initial_rtt * YOUNG_ROUND_TRIPS).await;

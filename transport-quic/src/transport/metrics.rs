@@ -31,9 +31,10 @@ const HISTOGRAMS: [Description; 3] = [
 impl QuicTransport {
     /// Writes the transport's metrics to the current recorder of the `metrics` facade.
     ///
-    /// A node writes them by itself, so most programs need no call. From the first call on, the node leaves the writing
-    /// to the caller. The method needs the cargo feature `metrics`, for programs with `metrics` 0.24. With the feature
-    /// `metrics-0-25`, it also writes to the recorder of `metrics` 0.25.
+    /// A node writes them by itself, so most programs need no call. From the first call on, the
+    /// node leaves the writing to the caller. The method needs the cargo feature `metrics`, for
+    /// programs with `metrics` 0.24. With the feature `metrics-0-25`, it also writes to the
+    /// recorder of `metrics` 0.25.
     ///
     /// | name | kind | value |
     /// |---|---|---|
@@ -45,12 +46,12 @@ impl QuicTransport {
     /// | `memberlist.quic.mtu` | histogram | largest UDP payload in bytes that its path carries |
     /// | `memberlist.quic.loss` | histogram | share of its QUIC packets that were lost so far, 0 to 1 |
     ///
-    /// All series have the labels of the node that uses this transport. If the node has none, they have the label
-    /// `node` with its name. Install the recorder before the first call, since values that were written before are
-    /// not repeated.
+    /// All series have the labels of the node that uses this transport. If the node has none, they
+    /// have the label `node` with its name. Install the recorder before the first call, since
+    /// values that were written before are not repeated.
     ///
-    /// Peers are not labels, so that the number of series stays bounded. [`connections`](Self::connections) has the
-    /// values of each peer.
+    /// Peers are not labels, so that the number of series stays bounded.
+    /// [`connections`](Self::connections) has the values of each peer.
     pub fn record_metrics(&self) {
         self.series.set_manual();
         self.record();

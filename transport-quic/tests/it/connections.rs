@@ -42,7 +42,8 @@ async fn both_sides_keep_the_same_of_two_simultaneous_connections() {
         })
         .await;
         settled += a.stats().connections_replaced;
-        // Both are ends of the same connection, so one side has dialled it and the other has accepted it.
+        // Both are ends of the same connection, so one side has dialled it and the other has
+        // accepted it.
         assert_ne!(a.connections()[0].dialled, b.connections()[0].dialled);
         exchange(&a, &b, b"still").await;
         exchange(&b, &a, b"there").await;
@@ -160,7 +161,8 @@ fn futures_ready<R>(future: impl Future<Output = R>) -> R {
     }
 }
 
-/// Two threads send while a dial ends. Each packet is sent or counted as dropped, and no second dial starts.
+/// Two threads send while a dial ends. Each packet is sent or counted as dropped, and no second
+/// dial starts.
 #[tokio::test(start_paused = true)]
 async fn packets_sent_while_a_dial_ends_are_not_lost_uncounted() {
     pace_paused_clock();
@@ -206,7 +208,8 @@ async fn a_connection_follows_its_peer_to_a_new_address() {
     let relay = Relay::to(server.advertise_addr()).await;
     exchange_at(&client, &server, relay.addr, b"before").await;
     let moved = relay.move_on().await;
-    // If the new path answers late, QUIC uses the old one until the next packet (RFC 9000 section 9.3.2).
+    // If the new path answers late, QUIC uses the old one until the next packet (RFC 9000 section
+    // 9.3.2).
     let follows = async {
         while server.connections()[0].addr != moved {
             exchange_at(&client, &server, relay.addr, b"after").await;
@@ -220,8 +223,8 @@ async fn a_connection_follows_its_peer_to_a_new_address() {
     assert_eq!((server.stats().connections_accepted, server.stats().connections_dialled), (1, 0));
 }
 
-/// The limit rises when larger datagrams pass. A packet that is too large after the path has changed is sent on a
-/// stream.
+/// The limit rises when larger datagrams pass. A packet that is too large after the path has
+/// changed is sent on a stream.
 #[tokio::test(start_paused = true)]
 async fn the_packet_limit_follows_the_path() {
     pace_paused_clock();
@@ -441,7 +444,8 @@ async fn a_reported_packet_limit_outlives_the_connection() {
     a.send_packet(&to(&b), &vec![7; large]).await.unwrap();
 }
 
-/// This process was stopped for a while. The answers of its peers have arrived, but are not read yet.
+/// This process was stopped for a while. The answers of its peers have arrived, but are not read
+/// yet.
 #[tokio::test]
 async fn a_paused_process_does_not_redial_its_peers() {
     let tls = ca().tls("node").unwrap();
@@ -492,7 +496,8 @@ async fn small_writes_of_a_single_stream_leave_without_another_task() {
     let mut near = a.open_stream(&to(&b), TIMEOUT).await.unwrap();
     near.write_u8(0).await.unwrap();
     let (mut far, _) = within("the stream", b.accept_stream()).await.unwrap();
-    // The driver's task sends the write if it is runnable already, as it is just after the handshake.
+    // The driver's task sends the write if it is runnable already, as it is just after the
+    // handshake.
     within("a write that leaves at once", async {
         loop {
             far.read_u8().await.unwrap();
@@ -508,8 +513,8 @@ async fn small_writes_of_a_single_stream_leave_without_another_task() {
 
 /// A dial that gets no answer starts a second attempt, and abandons the slower one.
 ///
-/// With several threads, the relay reorders datagrams. A hello that overtakes the end of the handshake is lost, and on
-/// this path its retransmission arrives after `handshake_timeout`.
+/// With several threads, the relay reorders datagrams. A hello that overtakes the end of the
+/// handshake is lost, and on this path its retransmission arrives after `handshake_timeout`.
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_attempt_is_no_failed_handshake() {
     pace_paused_clock();

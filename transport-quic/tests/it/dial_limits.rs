@@ -136,10 +136,11 @@ async fn first_contacts_do_not_wait_for_replaced_connections() {
     assert!(meanwhile < 30, "behind {meanwhile} others");
 }
 
-/// The test has two special peers. One answers again while its dial waits. The other one starts after its first dial
-/// has failed.
+/// The test has two special peers. One answers again while its dial waits. The other one starts
+/// after its first dial has failed.
 ///
-/// The dial to the last peer must be at the end of the queue. In real time, late timers change the order of the dials.
+/// The dial to the last peer must be at the end of the queue. In real time, late timers change the
+/// order of the dials.
 #[tokio::test(start_paused = true)]
 async fn silent_connections_delay_only_each_other() {
     pace_paused_clock();

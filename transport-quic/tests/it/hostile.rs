@@ -1,4 +1,5 @@
-//! Attacks and faulty peers. They are refused or dropped and counted, and other peers are not affected.
+//! Attacks and faulty peers. They are refused or dropped and counted, and other peers are not
+//! affected.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -189,8 +190,8 @@ async fn a_flood_of_packets_leaves_room_for_others() {
     within("the regular packet", regular).await;
 }
 
-/// A peer with a certificate opens streams and sends no data. Streams above the limits are refused. Others are
-/// accepted once the silent ones have timed out.
+/// A peer with a certificate opens streams and sends no data. Streams above the limits are refused.
+/// Others are accepted once the silent ones have timed out.
 #[tokio::test(start_paused = true)]
 async fn stalled_streams_are_limited_and_time_out() {
     pace_paused_clock();

@@ -29,7 +29,8 @@ fn bind_advertising(advertised: std::net::SocketAddr, tls: Option<TlsConfig>) ->
     transport
 }
 
-/// Exchanges packets until both peers report each other's advertised address as the source, and share one connection.
+/// Exchanges packets until both peers report each other's advertised address as the source, and
+/// share one connection.
 async fn until_linked(a: &QuicTransport, b: &QuicTransport) {
     let exchanging = async {
         loop {

@@ -52,8 +52,8 @@ fn own_rustls(issuer: &ClusterCa, trusted: &ClusterCa) -> TlsConfig {
     TlsConfig::from_rustls(server.unwrap(), client.unwrap()).unwrap()
 }
 
-/// Two nodes change from one CA to another, step by step. All packets between them arrive, and an open stream
-/// continues.
+/// Two nodes change from one CA to another, step by step. All packets between them arrive, and an
+/// open stream continues.
 #[tokio::test(start_paused = true)]
 async fn a_cluster_changes_its_ca_without_losses() {
     pace_paused_clock();
@@ -119,7 +119,8 @@ async fn a_cluster_changes_its_ca_without_losses() {
     until("it is refused", || a.stats().handshakes_failed == 1).await;
 }
 
-/// An open stream does not prevent that. The peer can connect again with a certificate of the remaining CA.
+/// An open stream does not prevent that. The peer can connect again with a certificate of the
+/// remaining CA.
 #[tokio::test]
 async fn connections_of_a_removed_ca_are_closed() {
     let (old, new) = (ca(), ca());
@@ -172,7 +173,8 @@ async fn a_valid_connection_outlives_a_reload() {
     b.open_stream(&seen.into(), Duration::from_secs(4)).await.unwrap();
 }
 
-/// Only a handshake can judge the peers. Connections of the removed CA are closed within ten seconds.
+/// Only a handshake can judge the peers. Connections of the removed CA are closed within ten
+/// seconds.
 #[tokio::test]
 async fn custom_verifiers_end_connections_of_a_removed_ca() {
     let (old, new) = (ca(), ca());
@@ -226,8 +228,8 @@ async fn overlapping_streams_do_not_keep_a_revoked_connection_open() {
     until("the connection is gone", || a.connections().is_empty()).await;
 }
 
-/// Peers reject the new certificate. They are dialled from time to time, and not for every packet. Meanwhile the old
-/// connections are used.
+/// Peers reject the new certificate. They are dialled from time to time, and not for every packet.
+/// Meanwhile the old connections are used.
 #[tokio::test(start_paused = true)]
 async fn connections_survive_a_new_certificate_that_peers_reject() {
     pace_paused_clock();
@@ -295,7 +297,8 @@ async fn ask(
     Ok(())
 }
 
-/// When both sides dial during a reload, they may disagree on which connection stays. No stream may fail for that.
+/// When both sides dial during a reload, they may disagree on which connection stays. No stream may
+/// fail for that.
 #[tokio::test(start_paused = true)]
 async fn reloads_on_both_sides_interrupt_no_stream() {
     pace_paused_clock();
@@ -327,7 +330,8 @@ async fn reloads_on_both_sides_interrupt_no_stream() {
     }
 }
 
-/// A certificate changes right after a connection was made. Both ends use the connection that is dialled afterwards.
+/// A certificate changes right after a connection was made. Both ends use the connection that is
+/// dialled afterwards.
 #[tokio::test(start_paused = true)]
 async fn both_ends_use_the_connection_dialled_after_a_reload() {
     pace_paused_clock();
@@ -368,7 +372,8 @@ async fn a_handshake_that_ends_after_a_reload_is_judged_by_the_new_certificates(
     assert_eq!((a.stats().connections_accepted, a.connections().len()), (0, 0));
 }
 
-/// The last bytes of a dropped stream arrive over a slow path, although another connection has replaced theirs.
+/// The last bytes of a dropped stream arrive over a slow path, although another connection has
+/// replaced theirs.
 #[tokio::test(start_paused = true)]
 async fn a_reload_does_not_truncate_a_dropped_stream() {
     pace_paused_clock();
@@ -395,7 +400,8 @@ async fn a_reload_does_not_truncate_a_dropped_stream() {
     until("the first is closed", || a.connections().len() == 1).await;
 }
 
-/// The process stalls while the node checks whether the peer of a replaced connection still answers.
+/// The process stalls while the node checks whether the peer of a replaced connection still
+/// answers.
 #[tokio::test(start_paused = true)]
 async fn a_stall_after_a_replacement_interrupts_no_stream() {
     pace_paused_clock();

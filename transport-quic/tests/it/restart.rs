@@ -78,8 +78,8 @@ fn deliver(sending: &Runtime, from: &QuicTransport, receiving: &Runtime, by: &Qu
     panic!("still waiting: the packet");
 }
 
-/// Kills a peer without a close and restarts it with other certificates. Checks that packets and streams reach it
-/// soon. Returns the surviving node.
+/// Kills a peer without a close and restarts it with other certificates. Checks that packets and
+/// streams reach it soon. Returns the surviving node.
 fn killed(before: TlsConfig, after: TlsConfig) -> (QuicTransport, Runtime) {
     killed_with(|addr| match addr {
         None => bind(before.clone()),
@@ -162,8 +162,8 @@ fn a_restarted_peer_replaces_its_old_connection() {
     });
 }
 
-/// A peer is killed right after it was dialled, and starts again with another key. Both ends use the connection that
-/// it dials: packets arrive at once, and no side dials again.
+/// A peer is killed right after it was dialled, and starts again with another key. Both ends use
+/// the connection that it dials: packets arrive at once, and no side dials again.
 #[test]
 fn a_restarted_peer_replaces_a_recent_connection() {
     let ca = ca();
@@ -193,7 +193,8 @@ fn a_restarted_peer_replaces_a_recent_connection() {
     }
 }
 
-/// Another member, whose name is bound, starts at the address of a killed one. Packets to its name reach it.
+/// Another member, whose name is bound, starts at the address of a killed one. Packets to its name
+/// reach it.
 #[test]
 fn a_new_member_at_a_reused_address_is_reached() {
     let ca = ca();

@@ -20,7 +20,8 @@ pub enum HandOverError {
     /// The transport was closed. Every later call returns the same error.
     #[error("the transport is closed")]
     Closed,
-    /// Too many streams from this IP address have not sent their first bytes yet. A later stream may be accepted.
+    /// Too many streams from this IP address have not sent their first bytes yet. A later stream
+    /// may be accepted.
     #[error(
         "rejected a stream from {remote}, whose IP address has reached max_handshakes_per_source; \
          if it is a proxy, omit the address"
@@ -29,7 +30,8 @@ pub enum HandOverError {
         /// The address from which the stream came.
         remote: SocketAddr,
     },
-    /// The stream has no verified name, although [`own_name`](super::StreamConfig::own_name) is set.
+    /// The stream has no verified name, although [`own_name`](super::StreamConfig::own_name) is
+    /// set.
     #[error(
         "rejected a stream without a verified name; call with_verified_name, or unset own_name"
     )]
@@ -37,14 +39,17 @@ pub enum HandOverError {
 }
 
 impl Acceptor {
-    /// Passes a stream that a peer's dial function has opened. The call never waits, and any thread may make it.
+    /// Passes a stream that a peer's dial function has opened. The call never waits, and any thread
+    /// may make it.
     ///
-    /// The transport reads the peer's first bytes in a task of its own. If they are invalid or late, or if the stream
-    /// exceeds a limit of [`StreamConfig`](super::StreamConfig), the transport closes the stream and counts that in its
-    /// [`stats`](super::StreamTransport::stats). So streams never queue without a limit.
+    /// The transport reads the peer's first bytes in a task of its own. If they are invalid or
+    /// late, or if the stream exceeds a limit of [`StreamConfig`](super::StreamConfig), the
+    /// transport closes the stream and counts that in its [`stats`](super::StreamTransport::stats).
+    /// So streams never queue without a limit.
     ///
     /// # Errors
-    /// Returns [`HandOverError`] if the stream is rejected at once. Only `Closed` is a reason to stop accepting.
+    /// Returns [`HandOverError`] if the stream is rejected at once. Only `Closed` is a reason to
+    /// stop accepting.
     pub fn hand_over(&self, connection: impl Into<Connection>) -> Result<(), HandOverError> {
         let Connection { stream, remote, name } = connection.into();
         let shared = self.shared().ok_or(HandOverError::Closed)?;

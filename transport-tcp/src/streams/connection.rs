@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// A stream that the application has dialled or accepted, with optional facts about its peer.
 ///
-/// Any stream converts into it. The stream must be reliable and ordered, and `shutdown` must close only its writing
-/// direction. It may buffer writes until a flush.
+/// Any stream converts into it. The stream must be reliable and ordered, and `shutdown` must close
+/// only its writing direction. It may buffer writes until a flush.
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) stream: SuppliedStream,
@@ -31,17 +31,19 @@ impl<S: AsyncRead + AsyncWrite + Send + 'static> From<S> for Connection {
 impl Connection {
     /// Sets the address from which an accepted stream comes. A dialled stream needs none.
     ///
-    /// The transport uses it for its log, and for the limits of each IP address. It never identifies the peer. Omit
-    /// the address of a proxy, because all peers would share the limits of that address.
+    /// The transport uses it for its log, and for the limits of each IP address. It never
+    /// identifies the peer. Omit the address of a proxy, because all peers would share the limits
+    /// of that address.
     #[must_use]
     pub fn with_remote_addr(self, addr: SocketAddr) -> Self {
         Self { remote: Some(canonical_addr(addr)), ..self }
     }
 
-    /// Sets the peer's node name, which the application has verified, for example with a certificate.
+    /// Sets the peer's node name, which the application has verified, for example with a
+    /// certificate.
     ///
-    /// The node rejects messages in which the peer uses another name, and sends it no traffic for other members. Never
-    /// pass a name that the peer only claims.
+    /// The node rejects messages in which the peer uses another name, and sends it no traffic for
+    /// other members. Never pass a name that the peer only claims.
     #[must_use]
     pub fn with_verified_name(self, name: impl Into<EcoString>) -> Self {
         Self { name: Some(name.into()), ..self }

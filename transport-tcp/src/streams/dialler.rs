@@ -28,7 +28,8 @@ impl Dialler {
         }))
     }
 
-    /// Calls the function. A panic becomes an error, because the pool would otherwise wait for this dial for ever.
+    /// Calls the function. A panic becomes an error, because the pool would otherwise wait for this
+    /// dial for ever.
     pub(crate) async fn dial(
         &self,
         addr: SocketAddr,

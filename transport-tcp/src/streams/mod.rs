@@ -1,7 +1,8 @@
 //! A transport over streams that the application dials and accepts itself.
 //!
-//! Use it to gossip on the port of an HTTP server, through a tunnel, over Unix sockets, or in a network simulator. The
-//! application passes a dial function to [`StreamTransport::new`], and each accepted stream to an [`Acceptor`].
+//! Use it to gossip on the port of an HTTP server, through a tunnel, over Unix sockets, or in a
+//! network simulator. The application passes a dial function to [`StreamTransport::new`], and each
+//! accepted stream to an [`Acceptor`].
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {

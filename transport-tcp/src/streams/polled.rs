@@ -1,7 +1,7 @@
 //! Gives a stream of the application the interface of a non-blocking socket.
 //!
-//! A stream keeps only the waker of its last poll, and many tasks send packets. So all polls use one waker, which wakes
-//! the task of the connection.
+//! A stream keeps only the waker of its last poll, and many tasks send packets. So all polls use
+//! one waker, which wakes the task of the connection.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -68,7 +68,8 @@ impl PolledStream {
 
         match polled {
             Poll::Ready(Ok(())) => Ok(buffer.filled().len()),
-            // TLS reports an end without `close_notify` in this way. The packets before that end are valid.
+            // TLS reports an end without `close_notify` in this way. The packets before that end
+            // are valid.
             Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
             Poll::Ready(Err(error)) => Err(error),
             Poll::Pending => Err(ErrorKind::WouldBlock.into()),
@@ -121,7 +122,8 @@ impl PolledStream {
         }
     }
 
-    /// Ends the writing direction. Some streams discard their last bytes if they are dropped without this.
+    /// Ends the writing direction. Some streams discard their last bytes if they are dropped
+    /// without this.
     pub(crate) async fn shutdown(&self) {
         let shutdown = poll_fn(|cx| lock(&self.state).stream.inner().poll_shutdown(cx));
         // The connection ends in any case.

@@ -22,12 +22,13 @@ use crate::{BindError, TcpStats, TcpStream};
 
 /// Carries packets and streams over streams that the application dials and accepts.
 ///
-/// It has the connection pool of [`TcpTransport`](crate::TcpTransport), and sends the same bytes. So the packets between
-/// two nodes share one lasting stream, and each stream of the node needs a dial. It also writes the same metrics,
-/// `memberlist.tcp.*`.
+/// It has the connection pool of [`TcpTransport`](crate::TcpTransport), and sends the same bytes.
+/// So the packets between two nodes share one lasting stream, and each stream of the node needs a
+/// dial. It also writes the same metrics, `memberlist.tcp.*`.
 ///
-/// The transport owns no listener. [`close`](Transport::close) waits up to 1 s for unsent packets, ends the streams that
-/// carry packets, and rejects further streams. The application's port stays open.
+/// The transport owns no listener. [`close`](Transport::close) waits up to 1 s for unsent packets,
+/// ends the streams that carry packets, and rejects further streams. The application's port stays
+/// open.
 pub struct StreamTransport {
     endpoint: Endpoint,
     config: StreamConfig,
@@ -36,9 +37,10 @@ pub struct StreamTransport {
 impl StreamTransport {
     /// Creates the transport. The caller must be within a tokio runtime that has time enabled.
     ///
-    /// `dial` opens a stream to a peer, whose application passes the other end to its [`Acceptor`]. It returns any stream,
-    /// or a [`Connection`] with a verified name. It must work with the address alone, because the destination often has
-    /// no name. The transport limits the time of a dial by dropping its future, and backs off after errors.
+    /// `dial` opens a stream to a peer, whose application passes the other end to its [`Acceptor`].
+    /// It returns any stream, or a [`Connection`] with a verified name. It must work with the
+    /// address alone, because the destination often has no name. The transport limits the time of a
+    /// dial by dropping its future, and backs off after errors.
     ///
     /// # Errors
     /// Returns [`BindError`] if the configuration is invalid, or there is no runtime.
@@ -102,7 +104,8 @@ impl Transport for StreamTransport {
 
     async fn check_process(&self, to: &Destination, within: Duration) -> Result<(), OpenError> {
         match self.endpoint.shared.check_process(to, within).await {
-            // This kind of error means that the process has exited, but a proxy may have refused the dial.
+            // This kind of error means that the process has exited, but a proxy may have refused
+            // the dial.
             Err(OpenError::Io { to, source }) if !self.config.shows_crashes => {
                 Err(OpenError::Io { to, source: io::Error::other(source) })
             }

@@ -18,7 +18,8 @@ fn proxy(to: &TcpTransport) -> Middlebox {
     proxy
 }
 
-/// Binds a transport that nobody can dial. Its connections come from the IP address that it advertises.
+/// Binds a transport that nobody can dial. Its connections come from the IP address that it
+/// advertises.
 pub(crate) fn hidden(tls: Option<TlsConfig>) -> TcpTransport {
     let mut config = config();
     config.advertise_addr = Some("127.0.0.1:9".parse().unwrap());
@@ -26,8 +27,8 @@ pub(crate) fn hidden(tls: Option<TlsConfig>) -> TcpTransport {
     TcpTransport::bind(config).unwrap()
 }
 
-/// Its address cannot be reached. The other node answers over the connection that it has opened, and asks it to open
-/// streams.
+/// Its address cannot be reached. The other node answers over the connection that it has opened,
+/// and asks it to open streams.
 #[tokio::test(start_paused = true)]
 async fn a_node_behind_nat_is_reached_over_its_own_connection() {
     pace_paused_clock();

@@ -49,7 +49,8 @@ async fn a_reload_closes_the_connections_of_rejected_peers() {
     .await;
 }
 
-/// Both certificates stay valid. But names are bound since the reload, which only a new handshake can check.
+/// Both certificates stay valid. But names are bound since the reload, which only a new handshake
+/// can check.
 #[tokio::test(start_paused = true)]
 async fn connections_end_after_a_reload_that_binds_names() {
     pace_paused_clock();
@@ -110,7 +111,8 @@ async fn streams_open_although_the_peer_has_too_many_handshakes() {
     assert!(first.is_ok() && second.is_ok() && third.is_ok(), "{first:?} {second:?} {third:?}");
 }
 
-/// Relays one connection to `node`, and replaces that node's CA between the two halves of the handshake.
+/// Relays one connection to `node`, and replaces that node's CA between the two halves of the
+/// handshake.
 async fn reload_during_handshake(relay: TcpListener, node: &TcpTransport) {
     let (mut near, _) = relay.accept().await.unwrap();
     let mut far = TcpStream::connect(node.advertise_addr()).await.unwrap();

@@ -38,7 +38,8 @@ fn write_node(dir: &Path, ca: &Cert, serial: u64) {
 fn read_errors_are_retried_and_reported_once() {
     use std::os::unix::fs::PermissionsExt;
 
-    // Root can read any file, so the threads that read give up its rights. The call fails for other users.
+    // Root can read any file, so the threads that read give up its rights. The call fails for other
+    // users.
     let unprivileged = || _ = rustix::thread::set_thread_uid(rustix::thread::Uid::from_raw(65_534));
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true).on_thread_start(unprivileged);

@@ -11,8 +11,8 @@ use super::support::{
 };
 use crate::{OpenError, RecvError, SendError, Transport};
 
-/// Checks that `close` ends waiting calls, that every later call returns `Closed`, and that `close` can be called
-/// again.
+/// Checks that `close` ends waiting calls, that every later call returns `Closed`, and that `close`
+/// can be called again.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -68,8 +68,8 @@ fn is_closed(outcome: &Result<(), RecvError>) -> bool {
     matches!(outcome, Err(RecvError::Closed))
 }
 
-/// Checks that another transport can bind the address after `close` has returned, even if the closed transport still
-/// exists. Packets and streams must then reach the new transport.
+/// Checks that another transport can bind the address after `close` has returned, even if the
+/// closed transport still exists. Packets and streams must then reach the new transport.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

@@ -12,16 +12,17 @@ use super::retry::{until_packet_passes, until_stream_passes, while_accepting};
 use super::support::{HELLO, TIMEOUT, destination, open, within};
 use crate::{Destination, Transport};
 
-/// The number of streams at which the check stops opening more. Each may need two file descriptors, and several tests
-/// may run in one process.
+/// The number of streams at which the check stops opening more. Each may need two file descriptors,
+/// and several tests may run in one process.
 const MAX_STREAMS: usize = 80;
 /// A dial or first write that takes longer counts as waiting for a free stream.
 const WAITING_AFTER: Duration = Duration::from_millis(500);
 
-/// Checks that packets pass while no stream is free, and that new streams work after the open ones are dropped.
+/// Checks that packets pass while no stream is free, and that new streams work after the open ones
+/// are dropped.
 ///
-/// The check opens streams that the peer never answers, until a dial fails or waits. It stops at 80 streams. If the
-/// transport has a higher limit, run the check with a lower one too.
+/// The check opens streams that the peer never answers, until a dial fails or waits. It stops at 80
+/// streams. If the transport has a higher limit, run the check with a lower one too.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

@@ -12,8 +12,9 @@ use crate::{OpenError, Transport};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// An idle stream carries bytes in both directions, and ends when the peer drops it. The check of a process succeeds
-/// until the transport is closed, and is then refused. Transports that do not show crashes pass.
+/// An idle stream carries bytes in both directions, and ends when the peer drops it. The check of a
+/// process succeeds until the transport is closed, and is then refused. Transports that do not show
+/// crashes pass.
 pub async fn idle_streams_show_their_end<T: Transport>(
     make: impl AsyncFn(Option<SocketAddr>) -> T,
 ) {

@@ -25,13 +25,14 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// How long TCP data waits for the end of its connection, if trailing bytes are enabled.
 const END_WAIT: Duration = Duration::from_millis(20);
 
-/// A TCP proxy and UDP relay on one loopback port. In tests, it stands for a NAT, a load balancer or a sidecar.
+/// A TCP proxy and UDP relay on one loopback port. In tests, it stands for a NAT, a load balancer
+/// or a sidecar.
 ///
-/// A *flow* is one TCP connection, or the datagrams of one client address. Each flow reaches the target from a source
-/// socket of its own, and answers to this socket go back to the client.
+/// A *flow* is one TCP connection, or the datagrams of one client address. Each flow reaches the
+/// target from a source socket of its own, and answers to this socket go back to the client.
 ///
-/// As a sidecar does, the middlebox accepts a TCP connection first, and closes it if the target refuses. Dropping the
-/// middlebox closes all its sockets.
+/// As a sidecar does, the middlebox accepts a TCP connection first, and closes it if the target
+/// refuses. Dropping the middlebox closes all its sockets.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -76,8 +77,9 @@ struct Settings {
 impl Middlebox {
     /// Binds a free port of a loopback address, for TCP and UDP.
     ///
-    /// The middlebox has no target yet, so that a node can be bound with [`addr`](Self::addr) as its advertised
-    /// address. Until [`forward_to`](Self::forward_to) is called, it closes connections and drops datagrams.
+    /// The middlebox has no target yet, so that a node can be bound with [`addr`](Self::addr) as
+    /// its advertised address. Until [`forward_to`](Self::forward_to) is called, it closes
+    /// connections and drops datagrams.
     ///
     /// # Errors
     /// Fails if `ip` is not a loopback address, or if the system refuses a socket.
@@ -110,8 +112,8 @@ impl Middlebox {
 
     /// Stops forwarding on all existing flows, without a signal to either end.
     ///
-    /// Their sockets stay open until the middlebox is dropped. New TCP connections work. The next datagram of a client
-    /// starts a new flow, with another source port.
+    /// Their sockets stay open until the middlebox is dropped. New TCP connections work. The next
+    /// datagram of a client starts a new flow, with another source port.
     pub fn silence_flows(&self) {
         self.shared.generation.fetch_add(1, Ordering::SeqCst);
     }
@@ -119,14 +121,16 @@ impl Middlebox {
     /// Sets the IP address from which new flows reach the target.
     ///
     /// # Errors
-    /// Fails if the system cannot bind `ip`. Linux has all of `127.0.0.0/8`; macOS has only `127.0.0.1` by default.
+    /// Fails if the system cannot bind `ip`. Linux has all of `127.0.0.0/8`; macOS has only
+    /// `127.0.0.1` by default.
     pub fn set_source_ip(&self, ip: IpAddr) -> io::Result<()> {
         std::net::UdpSocket::bind((ip, 0))?;
         lock(&self.shared.settings).source_ip = Some(ip);
         Ok(())
     }
 
-    /// Sets the time without data in either direction after which a TCP connection is closed. Default `None`: no limit.
+    /// Sets the time without data in either direction after which a TCP connection is closed.
+    /// Default `None`: no limit.
     ///
     /// It applies to new connections. Silenced connections stay open.
     pub fn set_idle_timeout(&self, idle_timeout: Option<Duration>) {
@@ -135,18 +139,22 @@ impl Middlebox {
 
     /// Sets the number of meaningless bytes to append, in both directions of all flows. Default 0.
     ///
-    /// - On a TCP connection, they follow the last data in the same write. For this, all data waits up to 20 ms.
-    /// - Each datagram is sent twice: first with the bytes, then unchanged. So encrypted traffic still passes.
+    /// - On a TCP connection, they follow the last data in the same write. For this, all data waits
+    ///   up to 20 ms.
+    /// - Each datagram is sent twice: first with the bytes, then unchanged. So encrypted traffic
+    ///   still passes.
     pub fn set_trailing_bytes(&self, len: usize) {
         lock(&self.shared.settings).trailing_bytes = len;
     }
 
-    /// Returns the number of TCP connections that the middlebox has accepted, also those that the target refused.
+    /// Returns the number of TCP connections that the middlebox has accepted, also those that the
+    /// target refused.
     pub fn accepted_connections(&self) -> usize {
         self.shared.accepted_connections.load(Ordering::SeqCst)
     }
 
-    /// Waits until all TCP connections have ended in both directions. Silenced connections never end.
+    /// Waits until all TCP connections have ended in both directions. Silenced connections never
+    /// end.
     pub(super) async fn until_connections_end(&self) {
         // This cannot fail, since the sender lives as long as `self`.
         let _ = self.shared.open_connections.subscribe().wait_for(|open| *open == 0).await;
@@ -233,7 +241,8 @@ async fn accept_connections(shared: Arc<Shared>, listener: TcpListener) {
 async fn dial_target(settings: Settings) -> io::Result<TcpStream> {
     let target = settings.target.ok_or(io::ErrorKind::NotConnected)?;
     let server = tcp_socket(target.ip(), settings.source_ip)?.connect(target).await?;
-    // A dial to a local port without a listener can get that very port as its source, and connect to itself.
+    // A dial to a local port without a listener can get that very port as its source, and connect
+    // to itself.
     if server.local_addr()? == target {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }

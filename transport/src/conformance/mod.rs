@@ -1,11 +1,12 @@
 //! A suite that checks an implementation against the [contract](crate::Transport#contract).
 //!
-//! [`check`] runs the checks for all transports. [`check_middleboxes`] runs further checks for transports over IP
-//! sockets. Each check is also public, to run it alone while it fails. A check panics with a message that says which
-//! rule was broken.
+//! [`check`] runs the checks for all transports. [`check_middleboxes`] runs further checks for
+//! transports over IP sockets. Each check is also public, to run it alone while it fails. A check
+//! panics with a message that says which rule was broken.
 //!
-//! The caller passes a closure that creates transports. With `None`, the closure chooses a fresh address that the
-//! earlier transports can reach. Otherwise it binds the given address, which a closed transport had before.
+//! The caller passes a closure that creates transports. With `None`, the closure chooses a fresh
+//! address that the earlier transports can reach. Otherwise it binds the given address, which a
+//! closed transport had before.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -20,13 +21,13 @@
 //! # });
 //! ```
 //!
-//! The checks dial by address alone, without names, as a node does with its seeds. They repeat a packet until it
-//! arrives, since packets may be lost. A transport under test should lose few packets, and its streams should not
-//! break. Each wait is limited to 30 s of tokio's clock.
+//! The checks dial by address alone, without names, as a node does with its seeds. They repeat a
+//! packet until it arrives, since packets may be lost. A transport under test should lose few
+//! packets, and its streams should not break. Each wait is limited to 30 s of tokio's clock.
 //!
 //! Three rules have no general test: a full queue drops packets without blocking the caller,
-//! [`SendError::Io`](crate::SendError::Io) is returned when it should be, and [`rtt`](crate::Transport::rtt) is
-//! right.
+//! [`SendError::Io`](crate::SendError::Io) is returned when it should be, and
+//! [`rtt`](crate::Transport::rtt) is right.
 
 mod close;
 mod exhaustion;
@@ -98,8 +99,8 @@ where
 
 /// Runs the checks that put a [`Middlebox`] between two transports, concurrently.
 ///
-/// The transports must use TCP or UDP, on the port of an advertised loopback address. The runtime needs I/O, and its
-/// clock must not be paused.
+/// The transports must use TCP or UDP, on the port of an advertised loopback address. The runtime
+/// needs I/O, and its clock must not be paused.
 ///
 /// # Panics
 /// Panics if the transport fails a check, or advertises another address than a loopback address.

@@ -14,7 +14,8 @@ use super::support::{
 };
 use crate::{SendError, Transport, canonical_addr};
 
-/// Checks that the advertised address is canonical and reachable, and belongs to one transport only.
+/// Checks that the advertised address is canonical and reachable, and belongs to one transport
+/// only.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -67,7 +68,8 @@ pub async fn concurrent_packets_arrive_whole<T: Transport>(
             tokio::spawn(async move {
                 for i in 0..PACKETS {
                     let len = 1 + (sender * PACKETS + i) * 4 % limit;
-                    // A burst may be refused if buffers are full. Packets that arrive must still be whole.
+                    // A burst may be refused if buffers are full. Packets that arrive must still be
+                    // whole.
                     let _ = a.send_packet(&to, &pattern(len)).await;
                     tokio::task::yield_now().await;
                 }
@@ -84,7 +86,8 @@ pub async fn concurrent_packets_arrive_whole<T: Transport>(
         }
     };
     within("sending packets from many tasks", receiving).await;
-    // The senders may only have queued their packets, and a handshake can take long on a loaded machine.
+    // The senders may only have queued their packets, and a handshake can take long on a loaded
+    // machine.
     some_arrived = some_arrived || timeout(TIMEOUT, recv_whole(&b)).await.is_ok();
     assert!(some_arrived, "of {} packets sent not one arrived", SENDERS * PACKETS);
     for sender in senders {
@@ -99,7 +102,8 @@ fn some_of(tasks: &[tokio::task::JoinHandle<()>]) -> bool {
     tasks.iter().any(|task| !task.is_finished())
 }
 
-/// Checks that a packet above the limit is refused with the right error, and that no part of it is sent.
+/// Checks that a packet above the limit is refused with the right error, and that no part of it is
+/// sent.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -144,8 +148,8 @@ pub async fn empty_packets_are_not_delivered<T: Transport>(
     close_both(a, b).await;
 }
 
-/// Checks that a packet that does not fit the caller's buffer is dropped, and not truncated. The next packet must
-/// arrive.
+/// Checks that a packet that does not fit the caller's buffer is dropped, and not truncated. The
+/// next packet must arrive.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -186,8 +190,8 @@ pub async fn sources_can_be_answered<T: Transport>(make: impl AsyncFn(Option<Soc
     close_both(a, b).await;
 }
 
-/// Checks that packets arrive even if each receive is cancelled after one poll. A cancelled send must send the whole
-/// packet or nothing.
+/// Checks that packets arrive even if each receive is cancelled after one poll. A cancelled send
+/// must send the whole packet or nothing.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

@@ -12,7 +12,8 @@ use crate::{Destination, Transport, canonical_addr};
 /// More than a TLS library reads at once, and less than the largest datagram of macOS.
 const TRAILING_BYTES: usize = 6000;
 
-/// The first traffic after a fault. Each kind must recover without the other: probes send packets, and joins open streams.
+/// The first traffic after a fault. Each kind must recover without the other: probes send packets,
+/// and joins open streams.
 #[derive(Clone, Copy, PartialEq)]
 enum FirstTraffic {
     Packets,
@@ -26,10 +27,12 @@ enum Closing {
     Server,
 }
 
-/// Checks that packets and streams pass again after a NAT has lost its flows and changed its address.
+/// Checks that packets and streams pass again after a NAT has lost its flows and changed its
+/// address.
 ///
-/// The middlebox silences its flows, and uses new source ports. It also uses another IPv4 address if the system has one.
-/// An answer to the new [`Source`](crate::Source) of a packet must reach the sender.
+/// The middlebox silences its flows, and uses new source ports. It also uses another IPv4 address
+/// if the system has one. An answer to the new [`Source`](crate::Source) of a packet must reach the
+/// sender.
 ///
 /// # Panics
 /// Panics if the transport fails the check.
@@ -59,10 +62,11 @@ async fn change_source<T: Transport>(
     close_both(client, server).await;
 }
 
-/// Checks that packets and streams reach a restarted peer, although the connections to its predecessor look open.
+/// Checks that packets and streams reach a restarted peer, although the connections to its
+/// predecessor look open.
 ///
-/// The middlebox silences its flows, so the end of the old peer never reaches the client. A new transport then binds the
-/// peer's address. The client must give up connections that do not answer.
+/// The middlebox silences its flows, so the end of the old peer never reaches the client. A new
+/// transport then binds the peer's address. The client must give up connections that do not answer.
 ///
 /// # Panics
 /// Panics if the transport fails the check.
@@ -94,11 +98,13 @@ async fn restart_server<T: Transport>(
 
 /// Checks that bytes after the end of a connection or datagram do not stop a transport.
 ///
-/// The middlebox appends 6,000 bytes to the last write of each TCP connection, for example to a TLS `close_notify`. It
-/// also appends them to a copy of each datagram. The transport may deliver the bytes, drop them or report an error. It
-/// must close the connection, keep serving other peers, and return from `close`.
+/// The middlebox appends 6,000 bytes to the last write of each TCP connection, for example to a TLS
+/// `close_notify`. It also appends them to a copy of each datagram. The transport may deliver the
+/// bytes, drop them or report an error. It must close the connection, keep serving other peers, and
+/// return from `close`.
 ///
-/// A transport that loops without yielding blocks the runtime. The check then hangs and does not panic.
+/// A transport that loops without yielding blocks the runtime. The check then hangs and does not
+/// panic.
 ///
 /// # Panics
 /// Panics if the transport fails the check.
@@ -183,8 +189,8 @@ async fn traffic_passes<T: Transport>(
     until_stream_passes(&format!("a stream {when}"), client, via, server).await;
 }
 
-/// Waits until a packet and its answer have passed. Each step of a check uses another `len`, so that late copies of
-/// earlier packets do not count.
+/// Waits until a packet and its answer have passed. Each step of a check uses another `len`, so
+/// that late copies of earlier packets do not count.
 async fn packets_pass<T: Transport>(
     when: &str,
     client: &T,

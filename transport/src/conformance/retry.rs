@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 use super::support::{BUFFER_BYTES, RESEND_AFTER, pattern, recv, within};
 use crate::{Destination, OpenError, RecvError, SendError, Source, Transport};
 
-/// The time limit for the first attempt of a stream. Each timeout doubles it, so that slow transports pass.
+/// The time limit for the first attempt of a stream. Each timeout doubles it, so that slow
+/// transports pass.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends a packet of `len` bytes until it arrives. Ignores failed sends and all other packets.

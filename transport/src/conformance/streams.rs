@@ -15,7 +15,8 @@ use super::support::{
 };
 use crate::{OpenError, Transport, canonical_addr};
 
-/// Checks that several megabytes pass in both directions at the same time, in order and without loss.
+/// Checks that several megabytes pass in both directions at the same time, in order and without
+/// loss.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -54,7 +55,8 @@ pub async fn streams_carry_bulk_both_ways<T: Transport>(
     close_both(a, b).await;
 }
 
-/// Checks that the peer reads the end of the stream after one side's `shutdown`, and can still answer.
+/// Checks that the peer reads the end of the stream after one side's `shutdown`, and can still
+/// answer.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -130,7 +132,8 @@ async fn echo<T: Transport>(on: Arc<T>, count: usize) {
     }
 }
 
-/// Checks that a stream that is dropped without `shutdown` ends for the peer, with or without an error.
+/// Checks that a stream that is dropped without `shutdown` ends for the peer, with or without an
+/// error.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -178,7 +181,8 @@ pub async fn dials_to_nobody_fail<T: Transport>(make: impl AsyncFn(Option<Socket
     a.close().await;
 }
 
-/// Checks that a cancelled dial leaves no stream open at the peer, and does not disturb later dials.
+/// Checks that a cancelled dial leaves no stream open at the peer, and does not disturb later
+/// dials.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 use crate::{Destination, RecvError, Source, Transport};
 
-/// The limit for each step. It only ends steps that hang, so it is long enough for a loaded machine.
+/// The limit for each step. It only ends steps that hang, so it is long enough for a loaded
+/// machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time after which a packet is sent again.
@@ -31,8 +32,8 @@ pub(super) fn destination<T: Transport>(of: &T) -> Destination {
     of.advertise_addr().into()
 }
 
-/// Returns the content of a packet or stream of `len` bytes. Every byte depends on the length. So a truncated packet,
-/// or two joined packets, differ from every whole packet.
+/// Returns the content of a packet or stream of `len` bytes. Every byte depends on the length. So a
+/// truncated packet, or two joined packets, differ from every whole packet.
 pub(super) fn pattern(len: usize) -> Vec<u8> {
     let mut state = (len as u32).wrapping_mul(2_654_435_761).wrapping_add(1);
     (0..len)
@@ -111,7 +112,8 @@ pub(super) async fn send_until_arrived<T: Transport>(
     .await
 }
 
-/// Opens a stream and writes a first byte. Some transports announce a stream only with its first byte.
+/// Opens a stream and writes a first byte. Some transports announce a stream only with its first
+/// byte.
 pub(super) async fn open<T: Transport>(from: &T, to: &T) -> T::Stream {
     open_at(from, &destination(to)).await
 }
@@ -190,10 +192,12 @@ pub(super) async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::O
     .await
 }
 
-/// Lets a test with loopback sockets run on the paused clock of one thread, where a busy machine causes no timeouts.
+/// Lets a test with loopback sockets run on the paused clock of one thread, where a busy machine
+/// causes no timeouts.
 ///
-/// By itself, a paused clock jumps to the next timer although a socket is ready. The task that this function starts lets
-/// it advance by at most 1 ms for each poll of the sockets, and never faster than real time.
+/// By itself, a paused clock jumps to the next timer although a socket is ready. The task that this
+/// function starts lets it advance by at most 1 ms for each poll of the sockets, and never faster
+/// than real time.
 #[doc(hidden)]
 pub fn pace_paused_clock() {
     const TICK: Duration = Duration::from_millis(1);

@@ -14,13 +14,13 @@ use super::interfaces::{Interface, interfaces};
 /// - For a wildcard, an address of this machine's interfaces.
 ///
 /// The rules for a wildcard, in this order:
-/// 1. The address has the wildcard's IP version. A dual-stack `[::]` accepts both, and prefers IPv4 if the next rule
-///    leaves a choice.
-/// 2. Private addresses (RFC 1918 and fc00::/7) come first, then public ones. Addresses of bridges for containers and
-///    virtual machines, and of interfaces without a carrier, come next, then loopback. Link-local ones are never
-///    used.
-/// 3. On Linux, a stable IPv6 address is preferred to a temporary one. A deprecated address follows all other private
-///    and public ones. Duplicate addresses are never used.
+/// 1. The address has the wildcard's IP version. A dual-stack `[::]` accepts both, and prefers IPv4
+///    if the next rule leaves a choice.
+/// 2. Private addresses (RFC 1918 and fc00::/7) come first, then public ones. Addresses of bridges
+///    for containers and virtual machines, and of interfaces without a carrier, come next, then
+///    loopback. Link-local ones are never used.
+/// 3. On Linux, a stable IPv6 address is preferred to a temporary one. A deprecated address follows
+///    all other private and public ones. Duplicate addresses are never used.
 /// 4. The address that the default route uses is preferred.
 /// 5. An address that Linux still checks for a duplicate follows an equal one that is ready.
 /// 6. The first address in the system's order is used.
@@ -89,14 +89,15 @@ pub(super) struct Past {
     pub(super) is_reached: Option<bool>,
 }
 
-/// Chooses among the machine's interfaces, by the rules of [`AdvertisedAddr::renew`](super::AdvertisedAddr::renew).
+/// Chooses among the machine's interfaces, by the rules of
+/// [`AdvertisedAddr::renew`](super::AdvertisedAddr::renew).
 pub(super) fn choose_now(bound: Local, past: Past) -> io::Result<Choice> {
     let routes = [default_route_v4(), default_route_v6()].map(|route| route.ok());
     Ok(choose(bound, &interfaces()?, &routes, past))
 }
 
-/// Returns the best of `interfaces` for a wildcard. `routes` are the source addresses of the default routes, if
-/// known.
+/// Returns the best of `interfaces` for a wildcard. `routes` are the source addresses of the
+/// default routes, if known.
 fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], past: Past) -> Choice {
     let candidate = |interface: &Interface| {
         let is_default_route = has_default_route(interface, interfaces, routes);
@@ -130,7 +131,8 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
         })
 }
 
-/// Returns whether this is the current address, is deprecated, and has a successor on its interface.
+/// Returns whether this is the current address, is deprecated, and has a successor on its
+/// interface.
 ///
 /// The former address is no successor, since the node has already given it up.
 fn is_renumbered(address: &Interface, all: &[Interface], past: Past) -> bool {
@@ -220,7 +222,8 @@ impl Rank {
 pub(super) enum Reach {
     Private,
     Public,
-    /// Containers and virtual machines on this machine, or no host while the interface has no carrier.
+    /// Containers and virtual machines on this machine, or no host while the interface has no
+    /// carrier.
     Local,
     Loopback,
 }
@@ -256,8 +259,9 @@ fn loopback(bound: Local) -> IpAddr {
     }
 }
 
-/// Finds the source address of the default route. Connecting a UDP socket makes the system choose a route, and sends
-/// nothing. The destination is reserved for documentation, so only a default route leads there.
+/// Finds the source address of the default route. Connecting a UDP socket makes the system choose a
+/// route, and sends nothing. The destination is reserved for documentation, so only a default route
+/// leads there.
 fn default_route_v4() -> io::Result<IpAddr> {
     source_towards((Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv4Addr::new(192, 0, 2, 1), 9).into())
 }
@@ -285,7 +289,8 @@ mod tests {
         Local { dual_stack: true, ..bound("[::]:7946") }
     }
 
-    /// Parses an address of an ordinary interface. A prefix such as `docker0|` or `down|` sets another kind.
+    /// Parses an address of an ordinary interface. A prefix such as `docker0|` or `down|` sets
+    /// another kind.
     fn interface(written: &str) -> Interface {
         let (kind, ip) = written.split_once('|').unwrap_or(("eth0", written));
         Interface {

@@ -15,19 +15,20 @@ use super::watch::InterfaceWatch;
 /// The time that members get to reach an address to which the node has returned.
 const RETURN_GRACE: Duration = Duration::from_secs(20);
 
-/// The address that a transport advertises, chosen by the rules of [`advertise_addr`](super::advertise_addr).
+/// The address that a transport advertises, chosen by the rules of
+/// [`advertise_addr`](super::advertise_addr).
 ///
-/// If the settings leave the choice to the machine's interfaces, [`renew`](Self::renew) chooses again. Each choice is
-/// logged with its reason.
+/// If the settings leave the choice to the machine's interfaces, [`renew`](Self::renew) chooses
+/// again. Each choice is logged with its reason.
 ///
-/// A node checks the machine's addresses when Linux reports a change, before each join, and every 30 s. It keeps its
-/// advertised address while the machine has it and members reach it, even if a better kind of address appears. It
-/// changes the address in these cases:
+/// A node checks the machine's addresses when Linux reports a change, before each join, and every
+/// 30 s. It keeps its advertised address while the machine has it and members reach it, even if a
+/// better kind of address appears. It changes the address in these cases:
 ///
 /// - The machine has lost the address.
 /// - No member has pinged the node for ten probe intervals, and the interface has no carrier.
-/// - No member has pinged the node for that time, and its former address is available again. The node then returns to that
-///   address.
+/// - No member has pinged the node for that time, and its former address is available again. The
+///   node then returns to that address.
 /// - The node has no members, and the machine gets an address of a preferred kind.
 #[derive(Debug)]
 pub struct AdvertisedAddr {
@@ -92,7 +93,8 @@ impl AdvertisedAddr {
     pub fn set_reached(&self, is_reached: Option<bool>) {
         let mut state = self.write();
         state.is_reached = is_reached;
-        // A return is final unless it fails. Otherwise each partition would move the node to the other address.
+        // A return is final unless it fails. Otherwise each partition would move the node to the
+        // other address.
         if is_reached != Some(false) && state.returned_at.is_some() {
             state.returned_at = None;
             state.former = None;
@@ -110,12 +112,15 @@ impl AdvertisedAddr {
     /// Chooses the address again, if the settings leave the choice, and returns it.
     ///
     /// - The current address stays while the machine has it and members reach it.
-    /// - If no member reaches it, the former address returns as soon as its interface has a carrier. Without a former
-    ///   one, the current address stays while its own interface has a carrier.
-    /// - A node without members takes the best kind of address, and prefers the former one, then the current one.
+    /// - If no member reaches it, the former address returns as soon as its interface has a
+    ///   carrier. Without a former one, the current address stays while its own interface has a
+    ///   carrier.
+    /// - A node without members takes the best kind of address, and prefers the former one, then
+    ///   the current one.
     ///
     /// # Errors
-    /// Fails if the machine no longer has the address to which the transport is bound, or does not list its interfaces.
+    /// Fails if the machine no longer has the address to which the transport is bound, or does not
+    /// list its interfaces.
     pub fn renew(&self) -> io::Result<SocketAddr> {
         let State { addr: current, former, is_reached, returned_at, .. } = self.read();
         // After a return, members get time to reach the address. The node would otherwise move back
@@ -162,8 +167,8 @@ impl AdvertisedAddr {
 
     /// Waits until the addresses of this machine change. The future is cancel safe.
     ///
-    /// This method never returns if the advertised address does not depend on the machine's addresses, or if the system
-    /// does not report changes.
+    /// This method never returns if the advertised address does not depend on the machine's
+    /// addresses, or if the system does not report changes.
     pub async fn interfaces_changed(&self) {
         if self.is_given || self.bound.addr.ip().is_loopback() {
             std::future::pending().await
@@ -173,7 +178,8 @@ impl AdvertisedAddr {
     }
 }
 
-/// Returns `false` also if the system does not list its interfaces. The system then chooses the source of packets.
+/// Returns `false` also if the system does not list its interfaces. The system then chooses the
+/// source of packets.
 fn has_address(ip: IpAddr) -> bool {
     interfaces().is_ok_and(|all| all.iter().any(|interface| interface.ip == ip))
 }

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use if_addrs::{IfOperStatus, get_if_addrs};
 
-/// Names that container engines, virtual machines and overlay networks give to the interfaces of their networks.
+/// Names that container engines, virtual machines and overlay networks give to the interfaces of
+/// their networks.
 const VIRTUAL_PREFIXES: &[&str] = &[
     "docker",
     "podman",
@@ -44,11 +45,13 @@ pub(super) struct Interface {
     pub(super) is_running: bool,
     /// Whether the interface belongs to containers or virtual machines on this machine.
     pub(super) is_virtual: bool,
-    /// Whether this is a temporary IPv6 address (RFC 8981), which the system replaces after some time.
+    /// Whether this is a temporary IPv6 address (RFC 8981), which the system replaces after some
+    /// time.
     pub(super) is_temporary: bool,
     /// Whether the preferred lifetime of this IPv6 address has ended.
     pub(super) is_deprecated: bool,
-    /// Whether the system still checks this IPv6 address for a duplicate. That usually takes 1 to 2 s.
+    /// Whether the system still checks this IPv6 address for a duplicate. That usually takes 1 to
+    /// 2 s.
     pub(super) is_tentative: bool,
 }
 
@@ -92,7 +95,8 @@ fn parse_flags(line: &str) -> Option<((IpAddr, &str), u32)> {
 }
 
 fn is_virtual_name(name: &str) -> bool {
-    // Docker names a network's bridge after the network's identifier. OpenWrt's `br-lan` is a physical network.
+    // Docker names a network's bridge after the network's identifier. OpenWrt's `br-lan` is a
+    // physical network.
     let is_docker_network = name
         .strip_prefix("br-")
         .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
@@ -112,7 +116,8 @@ fn is_virtual_bridge(_: &str) -> bool {
     false
 }
 
-/// Returns whether an interface is a device, or is built on other interfaces, such as a VLAN or a bond.
+/// Returns whether an interface is a device, or is built on other interfaces, such as a VLAN or a
+/// bond.
 #[cfg(target_os = "linux")]
 fn is_physical(dir: &std::path::Path) -> bool {
     let is_lower =

@@ -15,8 +15,9 @@ pub use advertised::AdvertisedAddr;
 
 /// Whether TCP on this operating system [shows crashes](crate::Transport::shows_crashes).
 ///
-/// Windows resets the connections of an exited process, and a reset is no evidence, since firewalls send resets too. It also
-/// reports a refused connection only after 2 s, when the check for a crash has ended.
+/// Windows resets the connections of an exited process, and a reset is no evidence, since firewalls
+/// send resets too. It also reports a refused connection only after 2 s, when the check for a crash
+/// has ended.
 pub const TCP_SHOWS_CRASHES: bool = !cfg!(windows);
 
 /// A local address to bind.
@@ -41,10 +42,11 @@ pub fn new_socket(local: Local, kind: Type, protocol: Protocol) -> io::Result<So
     Ok(socket)
 }
 
-/// Binds a non-blocking UDP socket, with buffers of these sizes in bytes or the largest that the system allows.
+/// Binds a non-blocking UDP socket, with buffers of these sizes in bytes or the largest that the
+/// system allows.
 ///
-/// A size that the system refuses is halved until it is accepted. Returns the socket and the size of its receive
-/// buffer as the system reports it. Linux reports twice the usable size.
+/// A size that the system refuses is halved until it is accepted. Returns the socket and the size
+/// of its receive buffer as the system reports it. Linux reports twice the usable size.
 ///
 /// # Errors
 /// Returns the error of the operating system.
@@ -69,8 +71,8 @@ pub fn bind_udp(
 /// Returns the error of the operating system.
 pub fn listen_tcp(local: Local, backlog: i32) -> io::Result<TcpListener> {
     let socket = new_socket(local, Type::STREAM, Protocol::TCP)?;
-    // A restarted node gets its port even while old connections linger. On Windows, the option would take a port that
-    // another process uses.
+    // A restarted node gets its port even while old connections linger. On Windows, the option
+    // would take a port that another process uses.
     #[cfg(unix)]
     skip_if_refused("SO_REUSEADDR", socket.set_reuse_address(true));
     socket.bind(&local.addr.into())?;
@@ -86,7 +88,8 @@ pub fn skip_if_refused(option: &str, result: io::Result<()>) {
     }
 }
 
-/// Requests `bytes`, then half of that, until the system accepts. If it accepts no size, its default stays.
+/// Requests `bytes`, then half of that, until the system accepts. If it accepts no size, its
+/// default stays.
 fn request_buffer(mut bytes: usize, request: impl Fn(usize) -> io::Result<()>) {
     while bytes > 0 && request(bytes).is_err() {
         bytes /= 2;

@@ -1,7 +1,7 @@
 //! Notifications about changes of the machine's addresses.
 
-/// Reports changes of interfaces and their addresses. Linux sends them over a netlink socket. On other systems, and
-/// if the socket cannot be opened, no change is reported.
+/// Reports changes of interfaces and their addresses. Linux sends them over a netlink socket. On
+/// other systems, and if the socket cannot be opened, no change is reported.
 #[derive(Debug, Default)]
 pub(super) struct InterfaceWatch {
     #[cfg(target_os = "linux")]
@@ -64,8 +64,8 @@ mod linux {
         pub(super) async fn changed(&self) -> io::Result<()> {
             self.0.readable().await?;
             tokio::time::sleep(COMBINE_FOR).await;
-            // The content of the notifications is not used. An error means that some were lost, so the addresses have
-            // changed.
+            // The content of the notifications is not used. An error means that some were lost, so
+            // the addresses have changed.
             while self.0.try_recv(&mut [0; 64]).is_ok() {}
             Ok(())
         }

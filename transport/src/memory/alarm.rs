@@ -6,7 +6,8 @@ use std::task::{Context, Poll};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Creates its timer at the first delay and reuses it afterwards. So a network without delays needs no timers.
+/// Creates its timer at the first delay and reuses it afterwards. So a network without delays needs
+/// no timers.
 #[derive(Debug, Default)]
 pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
 

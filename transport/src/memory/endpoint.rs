@@ -19,11 +19,12 @@ use super::uplink::Uplink;
 use crate::RecvError;
 use crate::lock;
 
-/// The maximum number of packets that are queued for one node or on their way to it. Further packets are dropped and
-/// counted.
+/// The maximum number of packets that are queued for one node or on their way to it. Further
+/// packets are dropped and counted.
 pub const QUEUED_PACKETS: usize = 1024;
 
-/// The maximum number of streams that one node has not accepted. Further dials wait for room until their timeout.
+/// The maximum number of streams that one node has not accepted. Further dials wait for room until
+/// their timeout.
 pub const QUEUED_STREAMS: usize = 1024;
 
 /// What happens to one packet on its link.
@@ -43,7 +44,8 @@ pub(super) struct Endpoint {
     sender: Mutex<Sender>,
     /// Free places among the streams that are not accepted yet.
     pub(super) stream_room: Semaphore,
-    /// Has no permits, and is closed with the node. A `watch` channel would wake the waiting tasks in a random order.
+    /// Has no permits, and is closed with the node. A `watch` channel would wake the waiting tasks
+    /// in a random order.
     closed: Semaphore,
 }
 

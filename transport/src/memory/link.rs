@@ -22,14 +22,16 @@ const MAX_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub struct LinkConfig {
     /// The time that a packet, or a byte of a stream, takes. Default 0, at most a day.
     pub delay: Duration,
-    /// The maximum of a random time that is added to `delay`, for each packet and each write to a stream. Default 0.
+    /// The maximum of a random time that is added to `delay`, for each packet and each write to a
+    /// stream. Default 0.
     ///
     /// It can reorder packets. The bytes of a stream stay in order.
     pub jitter: Duration,
-    /// The share of packets that are lost, from 0 to 1. Values outside are cut to that range. Streams lose nothing.
-    /// Default 0.
+    /// The share of packets that are lost, from 0 to 1. Values outside are cut to that range.
+    /// Streams lose nothing. Default 0.
     pub loss: f64,
-    /// The share of packets that arrive twice, from 0 to 1. Values outside are cut to that range. Default 0.
+    /// The share of packets that arrive twice, from 0 to 1. Values outside are cut to that range.
+    /// Default 0.
     pub duplicate: f64,
     /// Whether packets pass. Default `true`.
     pub packets_ok: bool,
@@ -78,19 +80,21 @@ impl Links {
         link
     }
 
-    /// Returns whether a stream can make progress. It needs both directions, since TCP needs acknowledgements.
+    /// Returns whether a stream can make progress. It needs both directions, since TCP needs
+    /// acknowledgements.
     pub(super) fn streams_ok(&self, a: SocketAddr, b: SocketAddr) -> bool {
         self.get(a, b).streams_ok && self.get(b, a).streams_ok
     }
 }
 
-/// The random choices of one sender or one stream. Each has its own generator, so its draws do not depend on the
-/// traffic of others.
+/// The random choices of one sender or one stream. Each has its own generator, so its draws do not
+/// depend on the traffic of others.
 #[derive(Debug)]
 pub(super) struct Dice(Xoshiro256PlusPlus);
 
 impl Dice {
-    /// Creates a generator. `words` identify the owner. The same seed and words give the same draws.
+    /// Creates a generator. `words` identify the owner. The same seed and words give the same
+    /// draws.
     pub(super) fn new(seed: u64, words: impl IntoIterator<Item = u64>) -> Self {
         let mixed = words
             .into_iter()

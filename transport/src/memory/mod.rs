@@ -1,8 +1,8 @@
 //! A network inside the process, with delay, loss and partitions, for tests.
 //!
-//! A [`MemoryNetwork`] connects the [`MemoryTransport`]s that are bound to it. Each direction of a link has its own
-//! settings: packets from `a` to `b` can be lost while `b` still reaches `a`. A link uses the default [`LinkConfig`]
-//! unless it has its own. Any link can also be blocked.
+//! A [`MemoryNetwork`] connects the [`MemoryTransport`]s that are bound to it. Each direction of a
+//! link has its own settings: packets from `a` to `b` can be lost while `b` still reaches `a`. A
+//! link uses the default [`LinkConfig`] unless it has its own. Any link can also be blocked.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -29,14 +29,16 @@
 //! Delays use tokio's clock, so a test with a paused clock runs without waiting.
 //!
 //! # Hosts
-//! Each address is a host with at most one process. A process can [`freeze`](MemoryNetwork::freeze) or
-//! [`crash`](MemoryNetwork::crash), and a host can [`vanish`](MemoryNetwork::vanish) or have
-//! [little bandwidth](MemoryNetwork::set_bandwidth). After a crash or a loss, any node can bind the address.
+//! Each address is a host with at most one process. A process can [`freeze`](MemoryNetwork::freeze)
+//! or [`crash`](MemoryNetwork::crash), and a host can [`vanish`](MemoryNetwork::vanish) or have
+//! [little bandwidth](MemoryNetwork::set_bandwidth). After a crash or a loss, any node can bind the
+//! address.
 //!
 //! # Packets
-//! - The network decides when a packet is sent whether it arrives. Later blocks and settings do not affect it.
-//! - Each sender has its own random generator, seeded with the network's seed and the sender's address. So the same
-//!   sends have the same losses.
+//! - The network decides when a packet is sent whether it arrives. Later blocks and settings do not
+//!   affect it.
+//! - Each sender has its own random generator, seeded with the network's seed and the sender's
+//!   address. So the same sends have the same losses.
 //! - A packet to an unbound address is dropped.
 //! - A receiver queues up to [`QUEUED_PACKETS`]. Further packets are dropped.
 //!
@@ -45,7 +47,8 @@
 //! - A dial over a blocked link waits, and succeeds if the link heals within the timeout.
 //! - An open stream stalls while its link is blocked, and continues afterwards.
 //! - A dial takes one round trip. Bytes take the delay of their direction.
-//! - Each direction buffers up to [`STREAM_BUFFER_BYTES`]. So a delay limits the rate, as a TCP window does.
+//! - Each direction buffers up to [`STREAM_BUFFER_BYTES`]. So a delay limits the rate, as a TCP
+//!   window does.
 //! - Each node queues up to [`QUEUED_STREAMS`] that it has not accepted.
 
 mod alarm;
@@ -105,7 +108,8 @@ pub enum MemoryBindError {
     NoFreePort(SocketAddr),
 }
 
-/// A network inside the process; see the [module documentation](self). Clones share the same network.
+/// A network inside the process; see the [module documentation](self). Clones share the same
+/// network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
     shared: Arc<Shared>,
@@ -128,7 +132,8 @@ struct Table {
     /// The time of the first packet, and the hash of all packets.
     digest: Option<(Instant, DefaultHasher)>,
     next_port: u16,
-    /// Both directions of all open streams, to inform them of changed links. Some may be closed already.
+    /// Both directions of all open streams, to inform them of changed links. Some may be closed
+    /// already.
     pipes: Vec<Weak<Pipe>>,
     /// The length of `pipes` at which closed ones are removed.
     sweep_at: usize,
@@ -144,7 +149,8 @@ struct Host {
 impl MemoryNetwork {
     /// Creates a network with perfect links.
     ///
-    /// `seed` determines losses, duplicates and jitter, and the random choices of the nodes on this network.
+    /// `seed` determines losses, duplicates and jitter, and the random choices of the nodes on this
+    /// network.
     pub fn new(seed: u64) -> Self {
         let table = Table {
             links: Links::default(),
@@ -262,7 +268,8 @@ impl MemoryNetwork {
 
     /// Returns a hash of the time, the sender, the receiver and the size of each packet so far.
     ///
-    /// Two runs of one program with equal digests had the same traffic. So a test can check that it repeats exactly.
+    /// Two runs of one program with equal digests had the same traffic. So a test can check that it
+    /// repeats exactly.
     pub fn digest(&self) -> u64 {
         self.table().digest.as_ref().map_or(0, |(_, hasher)| hasher.finish())
     }
@@ -275,7 +282,8 @@ impl MemoryNetwork {
         let mut wakers = Vec::new();
         let mut table = self.table();
         change(&mut table.links);
-        // The pipes outlive the lock. Dropping the last reference to a pipe drops wakers, which may take the lock.
+        // The pipes outlive the lock. Dropping the last reference to a pipe drops wakers, which may
+        // take the lock.
         let pipes = table.open_pipes();
         for pipe in &pipes {
             let stalled = !table.links.streams_ok(pipe.from, pipe.to);

@@ -7,8 +7,8 @@ use crate::lock;
 
 /// The simulated process of a node on a [`MemoryNetwork`](super::MemoryNetwork).
 ///
-/// [`Transport::memory_process`](crate::Transport::memory_process) returns it. Only a `MemoryNetwork` can create one, so
-/// no settings file makes a node on a real network predictable.
+/// [`Transport::memory_process`](crate::Transport::memory_process) returns it. Only a
+/// `MemoryNetwork` can create one, so no settings file makes a node on a real network predictable.
 #[derive(Clone, Debug)]
 pub struct MemoryProcess(Arc<State>);
 
@@ -26,7 +26,8 @@ impl MemoryProcess {
 
     /// Returns the seed for the node's random choices. Keys and nonces must not come from it.
     ///
-    /// The seed depends on the network's seed, the address, and the number of earlier processes at that address.
+    /// The seed depends on the network's seed, the address, and the number of earlier processes at
+    /// that address.
     pub fn seed(&self) -> u64 {
         self.0.seed
     }

@@ -1,8 +1,8 @@
 //! Counters of the in-memory network.
 
 crate::counters! {
-    /// Counts over all nodes since the network was created. [`MemoryNetwork::stats`](super::MemoryNetwork::stats) returns
-    /// them.
+    /// Counts over all nodes since the network was created.
+    /// [`MemoryNetwork::stats`](super::MemoryNetwork::stats) returns them.
     pub struct MemoryStats, live: Counters {
         /// Packets that senders handed over, whether or not they arrived.
         packets_sent,
@@ -12,13 +12,15 @@ crate::counters! {
         packets_lost,
         /// Packets duplicated by [`LinkConfig::duplicate`](super::LinkConfig::duplicate).
         packets_duplicated,
-        /// Packets stopped by a block, a partition, `packets_ok: false` or the loss of the receiver's host.
+        /// Packets stopped by a block, a partition, `packets_ok: false` or the loss of the
+        /// receiver's host.
         packets_blocked,
         /// Packets to an address without a node.
         packets_unreachable,
         /// Packets dropped because the receiver's queue was full.
         packets_overflowed,
-        /// Packets dropped because the sender's [bandwidth](super::MemoryNetwork::set_bandwidth) was used up.
+        /// Packets dropped because the sender's [bandwidth](super::MemoryNetwork::set_bandwidth)
+        /// was used up.
         packets_congested,
         /// Packets dropped because they exceeded the receiver's buffer.
         packets_unfit,

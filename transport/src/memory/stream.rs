@@ -19,14 +19,14 @@ use super::process::MemoryProcess;
 use super::uplink::Uplink;
 use crate::lock;
 
-/// The maximum number of bytes that one direction of a stream buffers, both on their way and unread. A writer that is
-/// this far ahead of its reader waits.
+/// The maximum number of bytes that one direction of a stream buffers, both on their way and
+/// unread. A writer that is this far ahead of its reader waits.
 pub const STREAM_BUFFER_BYTES: usize = 64 * 1024;
 
 /// One end of a stream between two [`MemoryTransport`](super::MemoryTransport)s.
 ///
-/// Dropping it shuts down its writing direction, after the bytes that are already written. From then on, writes at
-/// the other end fail with [`io::ErrorKind::BrokenPipe`].
+/// Dropping it shuts down its writing direction, after the bytes that are already written. From
+/// then on, writes at the other end fail with [`io::ErrorKind::BrokenPipe`].
 pub struct MemoryStream {
     owner: MemoryProcess,
     outgoing: Arc<Pipe>,
@@ -114,7 +114,8 @@ pub(super) struct Pipe {
 
 #[derive(Debug)]
 struct PipeState {
-    /// Bytes on their way or unread, each with the time from which they can be read. The times never decrease.
+    /// Bytes on their way or unread, each with the time from which they can be read. The times
+    /// never decrease.
     chunks: VecDeque<(Instant, Bytes)>,
     buffered_bytes: usize,
     last_due: Instant,
@@ -154,7 +155,8 @@ impl Pipe {
         Self { from, to, uplink, state: Mutex::new(state) }
     }
 
-    /// Applies a change of the link. The caller wakes the returned wakers after it has released its locks.
+    /// Applies a change of the link. The caller wakes the returned wakers after it has released its
+    /// locks.
     pub(super) fn set_link(&self, link: LinkConfig, stalled: bool) -> [Option<Waker>; 2] {
         let mut state = self.state();
         state.link = link;
@@ -172,7 +174,8 @@ impl Pipe {
         state.has_lost_bytes |= !state.chunks.is_empty();
     }
 
-    /// Returns whether bytes for a lost host have reached a new host at its address, which answers with a reset.
+    /// Returns whether bytes for a lost host have reached a new host at its address, which answers
+    /// with a reset.
     fn is_reset(&self) -> bool {
         let state = self.state();
         state.has_lost_bytes && !state.stalled
@@ -262,8 +265,8 @@ impl PipeState {
         self.last_due
     }
 
-    /// Moves the bytes that have arrived to `buf`. Returns `Ready` at the end of the stream, or when `buf` is full.
-    /// Otherwise returns `Pending`, even if bytes were moved.
+    /// Moves the bytes that have arrived to `buf`. Returns `Ready` at the end of the stream, or
+    /// when `buf` is full. Otherwise returns `Pending`, even if bytes were moved.
     fn poll_fill(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<()> {
         if self.is_silent() {
             return Poll::Pending;

@@ -15,7 +15,8 @@ use super::endpoint::{Endpoint, Fate};
 use super::{MemoryNetwork, MemoryProcess, MemoryStream};
 use crate::{Destination, OpenError, RecvError, SendError, Source, Transport, canonical_addr};
 
-/// A node's transport on a [`MemoryNetwork`], created by [`MemoryNetwork::bind`]. Dropping it closes it.
+/// A node's transport on a [`MemoryNetwork`], created by [`MemoryNetwork::bind`]. Dropping it
+/// closes it.
 #[derive(Debug)]
 pub struct MemoryTransport {
     network: MemoryNetwork,
@@ -49,7 +50,8 @@ impl MemoryTransport {
 
         counters.packets_sent.add_one();
         let (link, target) = self.network.route(self.endpoint.addr, to, packet.len());
-        // The fate is drawn even if the packet is dropped, so that a block does not change later draws.
+        // The fate is drawn even if the packet is dropped, so that a block does not change later
+        // draws.
         let fate = self.endpoint.draw_fate(&link);
         // A packet uses the sender's bandwidth even if it is dropped further on.
         let Some(queued) = self.endpoint.uplink.send_packet(packet.len()) else {

@@ -1,6 +1,7 @@
 //! The rate at which one address sends.
 //!
-//! Packets and streams share the rate. As with the fair queueing of Linux, packets do not wait behind the bytes of streams.
+//! Packets and streams share the rate. As with the fair queueing of Linux, packets do not wait
+//! behind the bytes of streams.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,9 +10,11 @@ use tokio::time::Instant;
 
 use crate::lock;
 
-/// The longest time for which a packet waits behind other packets. A packet that would wait longer is dropped.
+/// The longest time for which a packet waits behind other packets. A packet that would wait longer
+/// is dropped.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(200);
-/// The most bytes of a stream that arrive at once over a limited link. So a reader sees steady progress.
+/// The most bytes of a stream that arrive at once over a limited link. So a reader sees steady
+/// progress.
 const MAX_SEGMENT_BYTES: usize = 4096;
 
 /// The queue of an address's network interface. The default has no limit.
@@ -65,7 +68,8 @@ impl Uplink {
         Some(queue.packets_until - now)
     }
 
-    /// Queues up to this number of bytes of a stream. Returns their number, and the time until they have left.
+    /// Queues up to this number of bytes of a stream. Returns their number, and the time until they
+    /// have left.
     pub(super) fn send_segment(&self, bytes: usize) -> (usize, Duration) {
         let Some(queue) = &mut *lock(&self.0) else { return (bytes, Duration::ZERO) };
         let now = Instant::now();

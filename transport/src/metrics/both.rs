@@ -1,4 +1,5 @@
-//! Copies each value from version 0.24 of the crate `metrics`, which this library uses, to version 0.25.
+//! Copies each value from version 0.24 of the crate `metrics`, which this library uses, to version
+//! 0.25.
 
 use std::sync::Arc;
 

@@ -93,8 +93,8 @@ pub enum Reading {
 
 /// The series of one transport: its labels, and the counts that were already written.
 ///
-/// Counters are written as increases. So several transports can share a series, and a transport that replaces another
-/// one continues its series.
+/// Counters are written as increases. So several transports can share a series, and a transport
+/// that replaces another one continues its series.
 #[derive(Debug)]
 pub struct Series {
     catalogue: Catalogue,
@@ -140,7 +140,8 @@ impl Series {
         *lock(&self.labels) = labels.to_vec();
     }
 
-    /// Returns the node's labels. Without them, the series have the label `node` with the transport's name or address.
+    /// Returns the node's labels. Without them, the series have the label `node` with the
+    /// transport's name or address.
     fn labels(&self, name: Option<EcoString>, addr: SocketAddr) -> Vec<Label> {
         let labels = lock(&self.labels).clone();
         if !labels.is_empty() {
@@ -187,7 +188,8 @@ impl Series {
         });
     }
 
-    /// Writes the increase of each count since the last call, and these readings, to the current recorder.
+    /// Writes the increase of each count since the last call, and these readings, to the current
+    /// recorder.
     ///
     /// `name` and `addr` label the series if the node has set no labels.
     pub fn record(
@@ -211,7 +213,8 @@ impl Series {
                 let before = lock(&self.recorded).insert(name, now).unwrap_or(0);
                 // A counter cannot fall, even if a transport resets its count.
                 let increase = now.saturating_sub(before);
-                // An increase of zero creates the series, and keeps an exporter from dropping it as idle.
+                // An increase of zero creates the series, and keeps an exporter from dropping it as
+                // idle.
                 recorder.register_counter(&key(name, &[]), &METADATA).increment(increase);
             }
             for reading in readings {

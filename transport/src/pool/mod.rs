@@ -1,8 +1,8 @@
 //! The parts that the connection pools of transports share.
 //!
-//! A pool finds a peer by its advertised address. The source IP of a connection never identifies the peer, because
-//! hosts, NATs and proxies share and change IPs. Several connections can claim one address, and their [`Standing`] decides
-//! which one carries the packets.
+//! A pool finds a peer by its advertised address. The source IP of a connection never identifies
+//! the peer, because hosts, NATs and proxies share and change IPs. Several connections can claim
+//! one address, and their [`Standing`] decides which one carries the packets.
 
 mod backoff;
 mod pending;

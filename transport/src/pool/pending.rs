@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-/// How long a packet may wait. After this time the packet is outdated, and another member may have the address.
+/// How long a packet may wait. After this time the packet is outdated, and another member may have
+/// the address.
 pub const MAX_PENDING_TIME: Duration = Duration::from_secs(1);
 /// The limit for the packets to all addresses together.
 const MAX_BYTES: usize = 4 << 20;
@@ -43,7 +44,8 @@ impl PendingPackets {
         Self { queues: HashMap::new(), max_per_addr, bytes: 0 }
     }
 
-    /// Queues a packet. At a limit, this drops the oldest packets to the address, and returns their number.
+    /// Queues a packet. At a limit, this drops the oldest packets to the address, and returns their
+    /// number.
     pub fn push(&mut self, addr: SocketAddr, name: Option<&str>, packet: &[u8]) -> usize {
         let packet = Bytes::copy_from_slice(packet);
         let pending = Pending { since: Instant::now(), name: name.map(Box::from), packet };
@@ -59,7 +61,8 @@ impl PendingPackets {
         dropped
     }
 
-    /// Removes the packets to an address. Returns those that can be sent, and the number of the others.
+    /// Removes the packets to an address. Returns those that can be sent, and the number of the
+    /// others.
     ///
     /// A packet is not sent if it is outdated, or if `has_name` rejects the name of its receiver.
     pub fn take(

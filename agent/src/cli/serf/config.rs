@@ -1,7 +1,7 @@
 //! Translates the configuration files of a Serf agent into settings and flags.
 //!
-//! An option without an equivalent causes a warning. It causes an error if the agent would otherwise listen at further
-//! addresses, or form a pool of its own.
+//! An option without an equivalent causes a warning. It causes an error if the agent would
+//! otherwise listen at further addresses, or form a pool of its own.
 
 use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -1,6 +1,7 @@
 //! The flags of `memberlist-agent serf`.
 //!
-//! [`config`] translates the configuration files of a Serf agent, and [`spelling`] names the replacements of its flags.
+//! [`config`] translates the configuration files of a Serf agent, and [`spelling`] names the
+//! replacements of its flags.
 
 pub(super) mod config;
 pub(super) mod spelling;
@@ -16,8 +17,9 @@ use crate::serf::handlers::Handler;
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Serf pools, with `memberlist-agent serf`")]
 pub(crate) struct SerfFlags {
-    /// Run a script for events of the pool, as [TYPE[,TYPE...]=]SCRIPT, in the way of Serf. Can be repeated. Types:
-    /// member-join, member-leave, member-failed, member-update, member-reap, user, user:NAME, query, query:NAME
+    /// Run a script for events of the pool, as [TYPE[,TYPE...]=]SCRIPT, in the way of Serf. Can be
+    /// repeated. Types: member-join, member-leave, member-failed, member-update, member-reap, user,
+    /// user:NAME, query, query:NAME
     #[arg(long, value_name = "[TYPE=]SCRIPT")]
     event_handler: Vec<Handler>,
 
@@ -33,7 +35,8 @@ pub(crate) struct SerfFlags {
     #[arg(long, value_name = "FILE", conflicts_with = "config")]
     config_file: Vec<PathBuf>,
 
-    /// Read all .json files of a directory as --config-file does, in the order of their names and after those files
+    /// Read all .json files of a directory as --config-file does, in the order of their names and
+    /// after those files
     #[arg(long, value_name = "DIR", conflicts_with = "config")]
     config_dir: Vec<PathBuf>,
 

@@ -1,8 +1,9 @@
 //! Emulates a WAN with a tun device, because many kernels lack `netem`.
 //!
-//! The relay returns each IPv4 packet to the kernel after half a round trip, unless the packet is lost. It exchanges the
-//! third bytes of the two addresses, so a packet from 10.0.1.1 to 10.0.2.2 arrives from 10.0.2.1 at 10.0.1.2.
-//! `bench/src/cluster/network.rs` starts the relay, and sets up the routes.
+//! The relay returns each IPv4 packet to the kernel after half a round trip, unless the packet is
+//! lost. It exchanges the third bytes of the two addresses, so a packet from 10.0.1.1 to 10.0.2.2
+//! arrives from 10.0.2.1 at 10.0.1.2. `bench/src/cluster/network.rs` starts the relay, and sets up
+//! the routes.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -39,7 +40,8 @@ struct Links {
 }
 
 impl Links {
-    /// Queues a packet on the link of a host. Returns the time of its arrival, or `None` if it is lost.
+    /// Queues a packet on the link of a host. Returns the time of its arrival, or `None` if it is
+    /// lost.
     fn transmit(&mut self, host: u8, bytes: usize, now: Instant) -> Option<Instant> {
         let busy_until = self.busy_until.entry(host).or_insert(now);
         let start = now.max(*busy_until);
@@ -96,7 +98,8 @@ fn read_packets(
         if !is_ipv4 {
             continue;
         }
-        // The checksums stay valid, because both bytes have the same position in their 16-bit words.
+        // The checksums stay valid, because both bytes have the same position in their 16-bit
+        // words.
         packet.swap(SOURCE_SUBNET, DESTINATION_SUBNET);
         if let Some(arrival) = links.transmit(packet[DESTINATION_HOST], length, Instant::now()) {
             delayed.send((arrival, packet))?;

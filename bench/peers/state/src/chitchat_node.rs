@@ -14,7 +14,8 @@ use chitchat::{
 use crate::node::{Entries, Identity, Node};
 use crate::run::Library;
 
-/// A node with the default failure detector, with compressed digests, and without a watcher of live nodes.
+/// A node with the default failure detector, with compressed digests, and without a watcher of live
+/// nodes.
 #[derive(Clone)]
 pub struct ChitchatNode(Arc<ChitchatHandle>);
 
@@ -42,8 +43,9 @@ impl Node for ChitchatNode {
             failure_detector_config: FailureDetectorConfig::default(),
             marked_for_deletion_grace_period: Duration::from_secs(15 * 60),
             catchup_callback: None,
-            // By default, a node copies all maps for its watcher of live nodes after each change. That doubles its
-            // memory, and overloads a process with 200 nodes. The predicate affects only this watcher.
+            // By default, a node copies all maps for its watcher of live nodes after each change.
+            // That doubles its memory, and overloads a process with 200 nodes. The predicate
+            // affects only this watcher.
             extra_liveness_predicate: Some(Box::new(|_| false)),
             protocol_version: ProtocolVersion::V1,
         };
@@ -58,7 +60,8 @@ impl Node for ChitchatNode {
         Ok(chitchat.self_node_state().max_version())
     }
 
-    /// Uses the interface for catching up, through which Quickwit loads states that it has fetched over gRPC.
+    /// Uses the interface for catching up, through which Quickwit loads states that it has fetched
+    /// over gRPC.
     fn preload(&self, versions: &[(ChitchatId, u64)], maps: &[Entries]) {
         let mut chitchat = self.0.chitchat().blocking_lock_owned();
         for ((owner, version), entries) in versions.iter().zip(maps) {

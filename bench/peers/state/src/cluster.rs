@@ -83,7 +83,8 @@ impl<'a, N: Node> Cluster<'a, N> {
         self.wait(started, || sweep.all(&self.nodes, |node| node.has_versions(version)))
     }
 
-    /// Starts a further node. Returns the time until it has all maps, whose contents are then compared.
+    /// Starts a further node. Returns the time until it has all maps, whose contents are then
+    /// compared.
     pub fn join_late(&mut self) -> Result<Duration> {
         let joiner = self.nodes.len();
         let started = Instant::now();
@@ -93,7 +94,8 @@ impl<'a, N: Node> Cluster<'a, N> {
         Ok(time)
     }
 
-    /// Separates the halves for this time, in which each member changes a key. Returns the moment of the heal.
+    /// Separates the halves for this time, in which each member changes a key. Returns the moment
+    /// of the heal.
     pub fn partition(&mut self, length: Duration) -> Result<Instant> {
         self.network.cut()?;
         let cut = Instant::now();
@@ -109,13 +111,15 @@ impl<'a, N: Node> Cluster<'a, N> {
         Ok(healed)
     }
 
-    /// Waits until the views and the maps agree at once. Returns the time since which each of them agrees.
+    /// Waits until the views and the maps agree at once. Returns the time since which each of them
+    /// agrees.
     pub fn wait_for_agreement(&self, healed: Instant) -> Result<Agreement> {
         let mut views = Streak::default();
         let mut maps = Streak::default();
         self.wait(healed, || {
             views.check(&self.nodes, healed, |node| node.live_count() == self.nodes.len());
-            // A successful check of the maps is the expensive one, so it is repeated only at the end.
+            // A successful check of the maps is the expensive one, so it is repeated only at the
+            // end.
             if maps.since.is_none() || views.since.is_some() {
                 maps.check(&self.nodes, healed, |node| node.has_versions(&self.versions));
             }
@@ -240,7 +244,8 @@ pub struct Agreement {
     pub maps: Duration,
 }
 
-/// Checks a condition on all nodes. It starts at the node that failed last, so most checks read one node.
+/// Checks a condition on all nodes. It starts at the node that failed last, so most checks read one
+/// node.
 #[derive(Debug, Default)]
 struct Sweep {
     first: usize,
@@ -273,7 +278,8 @@ fn identity(node: usize) -> Identity {
     Identity { name: format!("node-{node}"), address: network::address(node) }
 }
 
-/// Returns a key with a value of random printable characters, which compression shrinks by less than a fifth.
+/// Returns a key with a value of random printable characters, which compression shrinks by less
+/// than a fifth.
 fn entry(member: usize, key: usize, changes: u64) -> (String, String) {
     let seed = (member as u64) << 48 | (key as u64) << 24 | changes;
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);

@@ -30,7 +30,8 @@ const KEYS: usize = 200;
 const SCALE_FACTOR: usize = 10;
 /// The largest cluster for the part `scale`. 200 members would store 8 GB.
 const SCALE_MAX_MEMBERS: usize = 20;
-/// The clusters of this library for each size of state in the part `scale`. chitchat gets one, since no target uses it.
+/// The clusters of this library for each size of state in the part `scale`. chitchat gets one,
+/// since no target uses it.
 const SCALE_RUNS: usize = 3;
 
 /// Compares member state with the crate chitchat. Needs Linux, root, `ip` and `nft`.
@@ -53,7 +54,8 @@ struct Arguments {
     /// Exit with status 1 if this library misses a target.
     #[arg(long)]
     check: bool,
-    /// The run of a child process, as JSON. `bench/src/page/measure/state.rs` passes it too, and reads the outcome.
+    /// The run of a child process, as JSON. `bench/src/page/measure/state.rs` passes it too, and
+    /// reads the outcome.
     #[arg(long, hide = true)]
     run: Option<String>,
 }

@@ -1,10 +1,12 @@
 //! The network namespace of a cluster, its two halves, and the partition between them.
 //!
-//! Each node has an address of its own on the loopback device: `127.1.x.y` in one half, and `127.2.x.y` in the other.
+//! Each node has an address of its own on the loopback device: `127.1.x.y` in one half, and
+//! `127.2.x.y` in the other.
 //!
-//! The transport does not bind outgoing TCP connections, so Linux would give all of them the source 127.0.0.1. So each
-//! half runs on threads with a file system user id of their own, which their sockets inherit. A routing rule for that
-//! id selects the address of the half's first node as the source.
+//! The transport does not bind outgoing TCP connections, so Linux would give all of them the source
+//! 127.0.0.1. So each half runs on threads with a file system user id of their own, which their
+//! sockets inherit. A routing rule for that id selects the address of the half's first node as the
+//! source.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};

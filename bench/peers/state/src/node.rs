@@ -6,7 +6,8 @@ use anyhow::Result;
 
 use crate::run::Library;
 
-/// Keys in ascending order, with their values. Both are strings, because chitchat stores no other type.
+/// Keys in ascending order, with their values. Both are strings, because chitchat stores no other
+/// type.
 pub type Entries = Vec<(String, String)>;
 
 /// The identity of a member.

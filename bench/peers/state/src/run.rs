@@ -156,7 +156,8 @@ impl fmt::Display for Run {
 pub struct Running(Child);
 
 impl Running {
-    /// Waits for the results. A process that is killed, as for lack of memory, gives a failed outcome.
+    /// Waits for the results. A process that is killed, as for lack of memory, gives a failed
+    /// outcome.
     ///
     /// # Errors
     /// Fails if the process could not set up its network.

@@ -21,16 +21,19 @@ const CHANGES: usize = 9;
 const JOINERS: usize = 3;
 /// The pause before a measurement, in which the gossip of the previous one ends.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The pause before a change. It is no multiple of a gossip interval, so that the changes meet different phases.
+/// The pause before a change. It is no multiple of a gossip interval, so that the changes meet
+/// different phases.
 const CHANGE_PAUSE: Duration = Duration::from_millis(1370);
 /// The share of all cores above which a cluster counts as CPU-bound.
 const CPU_BOUND: f64 = 0.75;
-/// The largest cluster that chitchat fills by gossip. To fill 200 members is CPU-bound on a small host.
+/// The largest cluster that chitchat fills by gossip. To fill 200 members is CPU-bound on a small
+/// host.
 const CHITCHAT_FILL_MAX_MEMBERS: usize = 50;
 /// The seconds that a step may take beyond its waits and its time limit.
 const STALL_MARGIN_S: u64 = 20;
 
-/// Runs a cluster in a new network namespace. The caller must exit afterwards, which stops the nodes.
+/// Runs a cluster in a new network namespace. The caller must exit afterwards, which stops the
+/// nodes.
 ///
 /// # Errors
 /// Fails if the network cannot be set up. Failures of the library are part of the outcome.
@@ -48,7 +51,8 @@ pub fn measure(run: Run) -> Result<Outcome> {
         Library::Chitchat1s | Library::Chitchat100ms => scenario.run_parts::<ChitchatNode>(),
     });
 
-    // An overloaded node can block a reader for minutes, so the worker's own time limits are not enough.
+    // An overloaded node can block a reader for minutes, so the worker's own time limits are not
+    // enough.
     let longest_partition = Part::LongPartition.partition().unwrap_or_default().as_secs();
     let Timing { settle_s, idle_s, limit_s } = run.timing;
     let stall_s = limit_s + longest_partition.max(settle_s + idle_s) + STALL_MARGIN_S;
@@ -120,7 +124,8 @@ impl Scenario {
         cluster.compare_contents()
     }
 
-    /// Measures this cluster and one without state. Both run at the same time, each in its own namespace.
+    /// Measures this cluster and one without state. Both run at the same time, each in its own
+    /// namespace.
     fn idle_beside_baseline(&mut self, settled: Instant) -> Result<()> {
         let baseline = Run { keys: 0, ..self.run.clone() }.start()?;
         let result = self.idle(settled);
@@ -186,7 +191,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Measures one size of state. The baseline of the memory is the same cluster before it is filled.
+    /// Measures one size of state. The baseline of the memory is the same cluster before it is
+    /// filled.
     fn scale<N: Node>(&mut self, cluster: &mut Cluster<N>) -> Result<()> {
         let keys = self.run.keys;
         let heap_before = self.heap_per_node();

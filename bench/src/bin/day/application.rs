@@ -22,7 +22,8 @@ const BUSY_HOSTS: usize = 3;
 const ROUND: Duration = Duration::from_secs(1);
 /// The rounds between two calls of the other hosts. An unused stream closes sooner.
 const PAUSE_ROUNDS: usize = 60;
-/// The time for which a handler works. It exceeds a round, so busy hosts always have an open request.
+/// The time for which a handler works. It exceeds a round, so busy hosts always have an open
+/// request.
 pub(crate) const HANDLER_TIME: Duration = Duration::from_millis(1500);
 /// The longest time of a call, without the handler's work.
 const CALL_TIME: Duration = Duration::from_secs(10);

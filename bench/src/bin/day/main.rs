@@ -1,7 +1,9 @@
-//! An ordinary day of six nodes on sockets, in the benchmark's emulated WAN. `.ci/full day` runs this program.
+//! An ordinary day of six nodes on sockets, in the benchmark's emulated WAN. `.ci/full day` runs
+//! this program.
 //!
-//! The nodes call each other, restart, rotate keys, and replace their certificates. Neither the applications nor the log
-//! may notice any of that. Each setup has its own process and network namespace, so all setups run at the same time.
+//! The nodes call each other, restart, rotate keys, and replace their certificates. Neither the
+//! applications nor the log may notice any of that. Each setup has its own process and network
+//! namespace, so all setups run at the same time.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line program")]
 

@@ -69,7 +69,8 @@ impl Operator {
         self.applications.start(host, setup::config(name, host), transport).await
     }
 
-    /// Restarts one node after the other, and rotates the key meanwhile. Names get the suffix, except those of seeds.
+    /// Restarts one node after the other, and rotates the key meanwhile. Names get the suffix,
+    /// except those of seeds.
     async fn restart_all(&self, suffix: &str) -> Result<(), Failure> {
         tokio::try_join!(self.restart(0, ""), self.rotate_at(HOSTS - 1))?;
         for host in 1..HOSTS {
@@ -98,7 +99,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Takes the manual's steps. No restart or rotation runs meanwhile, since these replace streams early.
+    /// Takes the manual's steps. No restart or rotation runs meanwhile, since these replace streams
+    /// early.
     async fn replace_ca(&mut self) -> Result<(), Failure> {
         let new = TlsConfig::cluster_ca()?;
         self.certificates.trusted += new.cert_pem();

@@ -1,7 +1,7 @@
 //! The slices that run the scenario of the command `cluster`.
 //!
-//! Each run has its own process and network namespace. So its CPU time and traffic are counted separately, and the
-//! sockets of earlier runs take none of its ports.
+//! Each run has its own process and network namespace. So its CPU time and traffic are counted
+//! separately, and the sockets of earlier runs take none of its ports.
 
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -168,7 +168,8 @@ pub(super) fn partition(results: &mut Results) -> Result<(), String> {
         join_all(threads)
     })?;
     for (library, run) in runs {
-        // A heal that reaches the limit is no error, so an error means that the partition was not measured.
+        // A heal that reaches the limit is no error, so an error means that the partition was not
+        // measured.
         if let Some(error) = run.error {
             return Err(format!("{library}: {error}"));
         }

@@ -1,6 +1,7 @@
 //! The slices `lan` and `distance`: the same steps with encrypted clusters, on two networks.
 //!
-//! The clusters mostly wait, so all of them run side by side, each in its own process and network namespace.
+//! The clusters mostly wait, so all of them run side by side, each in its own process and network
+//! namespace.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -30,7 +31,8 @@ const BROADCAST_BYTES: usize = 200;
 /// Gossip ends within this time, so a broadcast that has missed a node by then never reaches it.
 const BROADCAST_LIMIT_MS: u64 = 10_000;
 
-/// The node that sends messages, and the node that sends requests. They differ, so that no first call finds a stream.
+/// The node that sends messages, and the node that sends requests. They differ, so that no first
+/// call finds a stream.
 const MESSAGE_SENDER: usize = 1;
 const REQUEST_SENDER: usize = 2;
 const FIRST_RECEIVER: usize = 3;
@@ -52,7 +54,8 @@ struct Contender {
 impl Contender {
     fn all(network: Network, nodes: usize) -> Result<Vec<Self>, String> {
         const KEY_ALONE: &str = "--without-certificates";
-        // Columns with Go's probe interval are first, because they need the most time to detect the failures.
+        // Columns with Go's probe interval are first, because they need the most time to detect the
+        // failures.
         let mut columns = vec![
             (Column::Go, Library::Go, vec![]),
             (Column::Quic, Library::Quic, vec![KEY_ALONE]),
@@ -247,7 +250,8 @@ impl<'a> Cluster<'a> {
         self.outcome.column != Column::Go
     }
 
-    /// Makes one call for each entry of `to`, all at the same time. Returns their times in milliseconds.
+    /// Makes one call for each entry of `to`, all at the same time. Returns their times in
+    /// milliseconds.
     fn call(&mut self, kind: CallKind, to: Vec<usize>, bytes: usize) -> Result<Spread, String> {
         let from = match kind {
             CallKind::Message => MESSAGE_SENDER,
@@ -257,7 +261,8 @@ impl<'a> Cluster<'a> {
         Ok(Spread::of(&self.ask(&Command::Call(calls))?.calls_ms))
     }
 
-    /// Calls several members, and stores the median. A few of them have a connection already, or lose a packet.
+    /// Calls several members, and stores the median. A few of them have a connection already, or
+    /// lose a packet.
     fn single_calls(&mut self) -> Result<(), String> {
         let members = FIRST_RECEIVER..self.plan.nodes;
         let receivers: Vec<_> = members.take(RECEIVERS).collect();
@@ -284,7 +289,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn burst(&mut self, kind: CallKind, figure: Figure) -> Result<(), String> {
-        // After one call, the result does not depend on the time that the cluster has waited for the lock.
+        // After one call, the result does not depend on the time that the cluster has waited for
+        // the lock.
         self.call(kind, vec![FIRST_RECEIVER], CALL_BYTES)?;
         let burst = self.call(kind, vec![FIRST_RECEIVER; BURST_CALLS], CALL_BYTES)?;
         self.add(figure, seconds(burst.most));

@@ -1,4 +1,5 @@
-//! The simulator's experiment `scale`. Each run has its own process, because the experiment reads the process's memory.
+//! The simulator's experiment `scale`. Each run has its own process, because the experiment reads
+//! the process's memory.
 
 use std::process::Command;
 

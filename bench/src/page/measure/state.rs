@@ -1,4 +1,5 @@
-//! Runs the clusters of the program in `bench/peers/state`, which has the types behind the JSON in its `run.rs`.
+//! Runs the clusters of the program in `bench/peers/state`, which has the types behind the JSON in
+//! its `run.rs`.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,8 +16,8 @@ use crate::page::figure::{Column, Figure};
 use crate::page::results::Results;
 use crate::page::settings::{RUNS, Settings};
 
-/// The time between the starts of clusters that run side by side. It must exceed the time to fill a cluster, which takes
-/// all cores.
+/// The time between the starts of clusters that run side by side. It must exceed the time to fill a
+/// cluster, which takes all cores.
 const SMALL_STAGGER: Duration = Duration::from_secs(8);
 const LARGE_STAGGER: Duration = Duration::from_secs(20);
 
@@ -45,7 +46,8 @@ impl Cluster {
         let (settle_s, idle_s) = match self.column {
             _ if settings.is_trial => (1, 1),
             Column::Net => (60, 30),
-            // chitchat sends the same digest in each round, so it needs no minute to reach its steady state.
+            // chitchat sends the same digest in each round, so it needs no minute to reach its
+            // steady state.
             _ => (10, 15),
         };
         let timing = json!({ "settle_s": settle_s, "idle_s": idle_s, "limit_s": settings.limit_s });
@@ -58,7 +60,8 @@ impl Cluster {
         Ok((self, outcome))
     }
 
-    /// Returns the figures of the cluster, each with its name in the outcome and the factor to its unit.
+    /// Returns the figures of the cluster, each with its name in the outcome and the factor to its
+    /// unit.
     fn figures(self) -> Vec<(Figure, Value, f64)> {
         let mut figures = vec![
             (Figure::StateFill, json!("Fill"), 1.0),

@@ -31,7 +31,8 @@ impl Row {
         self.cells.values().all(|spread| spread.least == 0.0 && spread.most == 0.0)
     }
 
-    /// Returns the divisor and the suffix that suit the geometric mean of the lowest and the highest median.
+    /// Returns the divisor and the suffix that suit the geometric mean of the lowest and the
+    /// highest median.
     fn scale(&self) -> (f64, &'static str) {
         let medians = || self.cells.values().filter_map(|spread| spread.finite_median());
         let lowest = medians().reduce(f64::min).unwrap_or_default();
@@ -66,7 +67,8 @@ impl Row {
     }
 }
 
-/// Returns whether most mass joins of this size declared running nodes dead. Their figures then describe the host.
+/// Returns whether most mass joins of this size declared running nodes dead. Their figures then
+/// describe the host.
 pub(super) fn is_overloaded(joins: &Results, column: Column, nodes: Option<usize>) -> bool {
     let key = (Figure::FalseDeaths, column, nodes);
     let is_wanted = |series: &&Series| (series.figure, series.column, series.nodes) == key;

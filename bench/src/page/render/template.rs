@@ -26,7 +26,8 @@ use crate::page::results::{AllResults, Slice};
 #[derive(Debug, Default)]
 pub(in crate::page) struct Filled {
     pub(in crate::page) text: String,
-    /// The placeholders that the results do not support, each with the reason. They stay in the text.
+    /// The placeholders that the results do not support, each with the reason. They stay in the
+    /// text.
     pub(in crate::page) errors: Vec<String>,
 }
 

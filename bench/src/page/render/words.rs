@@ -1,6 +1,6 @@
 //! Lists and line breaks.
 
-const LINE_WIDTH: usize = 130;
+const LINE_WIDTH: usize = 100;
 
 /// Returns "a, b and c". If an item contains a comma or an "and", semicolons separate the items.
 pub(super) fn list(items: &[String]) -> String {

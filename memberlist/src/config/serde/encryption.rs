@@ -73,8 +73,9 @@ impl<'de> Visitor<'de> for ReadEncryption {
 
 /// A value of any type.
 ///
-/// A user may write a key into another setting by mistake. serde's errors repeat the wrong value, and so would reveal
-/// the key. This type accepts any value, and the errors in this file do not repeat it.
+/// A user may write a key into another setting by mistake. serde's errors repeat the wrong value,
+/// and so would reveal the key. This type accepts any value, and the errors in this file do not
+/// repeat it.
 enum Entry {
     Nothing,
     Text(String),
@@ -245,8 +246,8 @@ mod tests {
 
     fn read(encryption: &str) -> Result<Config, String> {
         let text = format!(r#"{{"name": "a", "encryption": {encryption}}}"#).replace("KEY", KEY);
-        // Reads the settings from a JSON value and from text, because serde reports wrong types differently for the
-        // two.
+        // Reads the settings from a JSON value and from text, because serde reports wrong types
+        // differently for the two.
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         let read = Config::deserialize(value).map_err(|error| error.to_string());
         assert_eq!(read.is_ok(), serde_json::from_str::<Config>(&text).is_ok());

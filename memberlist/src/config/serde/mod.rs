@@ -1,10 +1,10 @@
 //! Reads and writes the settings of a node (cargo feature `serde`).
 //!
-//! The settings of the protocol are below `protocol`, keys below `encryption`, and the labels of metrics
-//! below `metrics`.
+//! The settings of the protocol are below `protocol`, keys below `encryption`, and the labels of
+//! metrics below `metrics`.
 //!
-//! The parser is written by hand. So it supports presets, suggests the right name for a misspelt field, and reports all
-//! errors at once. A test compares its list of fields with the struct.
+//! The parser is written by hand. So it supports presets, suggests the right name for a misspelt
+//! field, and reports all errors at once. A test compares its list of fields with the struct.
 
 #[cfg(feature = "encryption")]
 mod encryption;
@@ -203,8 +203,8 @@ fn seed_error(seed: &str, default_port: u16) -> Option<String> {
 impl<'de> Deserialize<'de> for Config {
     /// Reads a map of the fields. Only `name` is required.
     ///
-    /// Missing fields have the defaults of [`Config::lan`], or those of the `preset` in `protocol`. If the
-    /// map names a keyring file, that file is read.
+    /// Missing fields have the defaults of [`Config::lan`], or those of the `preset` in `protocol`.
+    /// If the map names a keyring file, that file is read.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(ReadConfig)
     }

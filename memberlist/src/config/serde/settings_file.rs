@@ -17,7 +17,8 @@ use crate::{Config, TransportConfig};
 /// skipped. Flags for keys, certificates or a label are an error too, since a program would start
 /// without them. Each other flag that would affect the node causes a warning.
 ///
-/// A file that several nodes share can omit `name`. The program then sets `config.name` before the start.
+/// A file that several nodes share can omit `name`. The program then sets `config.name` before the
+/// start.
 ///
 /// [The manual](crate::guide::operating#loading-the-file-in-a-program) has an example.
 #[derive(Clone, Debug)]
@@ -30,7 +31,8 @@ pub struct SettingsFile {
 }
 
 impl SettingsFile {
-    /// Returns the setting that an entry of the table `agent` changes. The agent shares this list, which is not stable.
+    /// Returns the setting that an entry of the table `agent` changes. The agent shares this list,
+    /// which is not stable.
     #[doc(hidden)]
     pub fn setting_of_flag(flag: &str) -> Option<&'static str> {
         Some(match flag {

@@ -6,7 +6,8 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 
 /// Implements [`Table`], `Deserialize` and `Serialize` for a type with a default.
 ///
-/// The kind of a field is `plain`, `duration` (a string with a unit) or `pairs` (a map of strings, sorted by name).
+/// The kind of a field is `plain`, `duration` (a string with a unit) or `pairs` (a map of strings,
+/// sorted by name).
 macro_rules! table {
     ($type:ty, $path:literal, $what:literal, { $($field:ident: $kind:ident),* $(,)? }) => {
         impl Table for $type {

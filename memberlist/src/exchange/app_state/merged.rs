@@ -1,4 +1,5 @@
-//! Passes the application states of peers to the delegate, and remembers the last state of each peer.
+//! Passes the application states of peers to the delegate, and remembers the last state of each
+//! peer.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +22,8 @@ use crate::log::macros::{error, warn};
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 
-/// The number of calls of `local_state` at the same time. Blocked calls must leave threads for other work.
+/// The number of calls of `local_state` at the same time. Blocked calls must leave threads for
+/// other work.
 const MAX_THREADS: usize = 16;
 
 /// The states of this node's application and of its peers.
@@ -143,10 +145,11 @@ impl AppStates {
         self.merged().get(from)
     }
 
-    /// Queues a state for the delegate, unless it is the same as the last one. Returns whether there was
-    /// room.
+    /// Queues a state for the delegate, unless it is the same as the last one. Returns whether
+    /// there was room.
     pub(super) fn merge(&self, from: &NodeId, digest: Digest, state: Bytes) -> bool {
-        // The lock is held until the digest is stored, so that the order is the same as in the queue.
+        // The lock is held until the digest is stored, so that the order is the same as in the
+        // queue.
         let mut merged = self.merged();
         if merged.get(from) == Some(digest) {
             return true;
@@ -184,8 +187,8 @@ impl AppStates {
         Some(UnhashedState { pending, state })
     }
 
-    /// Removes the digest of a peer whose state the delegate could not merge, so that the state arrives
-    /// again.
+    /// Removes the digest of a peer whose state the delegate could not merge, so that the state
+    /// arrives again.
     pub(crate) fn forget(&self, from: &NodeId) {
         self.merged().forget(from);
     }

@@ -2,8 +2,8 @@
 //!
 //! [`memberlist_protocol::user_state`] has the messages and the rules.
 //!
-//! The state machine requests this stream at a `push_pull_interval` without a push/pull. It never stores the application's
-//! state: the stream's task gets it from `Delegate::local_state`.
+//! The state machine requests this stream at a `push_pull_interval` without a push/pull. It never
+//! stores the application's state: the stream's task gets it from `Delegate::local_state`.
 
 pub(crate) mod merged;
 
@@ -110,7 +110,8 @@ pub(crate) async fn serve(
         Err(error) => return channel.send_error(&error.to_string()).await.and(Err(error)),
     };
     let states = &shared.app_states;
-    // The reply drops the state unless it is sent. So the state uses no memory while this node waits for the peer.
+    // The reply drops the state unless it is sent. So the state uses no memory while this node
+    // waits for the peer.
     let Reply { answer, state, wanted } = Reply::new(&question, state, states.held(&question.from));
     channel.respond(DONE, answer).await?;
     if let Some(state) = state {

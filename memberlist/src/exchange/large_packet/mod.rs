@@ -1,10 +1,10 @@
 //! Sends packets that are too large for some paths.
 //!
-//! A path may lose large packets without an error, because its MTU is small, fragments are dropped, and no ICMP message
-//! arrives. So this node checks whether large packets arrive. A moment after it has sent a large packet, it sends a
-//! copy over a stream, and the receiver answers whether the packet had arrived. If the path carries large packets, it
-//! is not checked again for ten minutes. If the path loses them, large packets are sent over streams only. Small
-//! packets need no check.
+//! A path may lose large packets without an error, because its MTU is small, fragments are dropped,
+//! and no ICMP message arrives. So this node checks whether large packets arrive. A moment after it
+//! has sent a large packet, it sends a copy over a stream, and the receiver answers whether the
+//! packet had arrived. If the path carries large packets, it is not checked again for ten minutes.
+//! If the path loses them, large packets are sent over streams only. Small packets need no check.
 
 pub(crate) mod paths;
 
@@ -36,7 +36,8 @@ const TAKEN: u8 = 1;
 /// The time that a packet has to arrive before it is checked.
 const CHECK_AFTER: Duration = Duration::from_millis(200);
 
-/// Handles the copy of a large packet, unless the packet itself has arrived. The answer reports which of the two applies.
+/// Handles the copy of a large packet, unless the packet itself has arrived. The answer reports
+/// which of the two applies.
 pub(super) async fn serve(
     channel: &mut Channel,
     shared: &Shared,
@@ -50,7 +51,8 @@ pub(super) async fn serve(
     channel.respond(TAKEN, "").await
 }
 
-/// Sends a large packet over a stream, instead of the packet or to check whether the packet arrived.
+/// Sends a large packet over a stream, instead of the packet or to check whether the packet
+/// arrived.
 pub(crate) async fn send(
     transport: Arc<dyn DynTransport>,
     shared: Arc<Shared>,

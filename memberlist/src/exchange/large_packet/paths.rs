@@ -19,18 +19,20 @@ use crate::metrics::sample::Counters;
 
 /// The time for which the result of a check is valid.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
-/// The number of losses in a row that show a narrow path. A single packet may be lost for any reason.
+/// The number of losses in a row that show a narrow path. A single packet may be lost for any
+/// reason.
 const LOST_IN_A_ROW: u32 = 3;
 /// The maximum number of paths with a recorded result.
 const MAX_PATHS: usize = 4096;
-/// The maximum number of packets that wait for a check or a stream. A further packet is sent without a check. If its
-/// path is known to lose large packets, it is dropped.
+/// The maximum number of packets that wait for a check or a stream. A further packet is sent
+/// without a check. If its path is known to lose large packets, it is dropped.
 const MAX_WAITING: usize = 256;
 /// The maximum number of streams for large packets that are open at the same time.
 const MAX_STREAMS: usize = 8;
 /// The maximum number of large packets that a receiver remembers because they arrived as packets.
 const MAX_ARRIVED: usize = 8192;
-/// The maximum number of large packets that a receiver remembers because they arrived over a stream.
+/// The maximum number of large packets that a receiver remembers because they arrived over a
+/// stream.
 const MAX_OVER_STREAMS: usize = 256;
 
 /// The state of large packets: the paths to the peers, and the packets that arrived.
@@ -182,8 +184,8 @@ impl LargePackets {
         is_copy
     }
 
-    /// Reads a request that contains a packet. Returns the packet and its sender, unless the packet had
-    /// already arrived.
+    /// Reads a request that contains a packet. Returns the packet and its sender, unless the packet
+    /// had already arrived.
     ///
     /// # Errors
     /// Fails if the request does not begin with a port.

@@ -1,7 +1,8 @@
-//! Properties of the parsers of multiplexed streams, for the fuzz target `multiplex` and for the property test below.
-//! This is not a stable API.
+//! Properties of the parsers of multiplexed streams, for the fuzz target `multiplex` and for the
+//! property test below. This is not a stable API.
 //!
-//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted the bytes.
+//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted
+//! the bytes.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ pub fn check_opening(body: &[u8]) -> bool {
     true
 }
 
-/// Checks that each entry of a batch has one encoding, and that each payload has its stated size within the limit.
+/// Checks that each entry of a batch has one encoding, and that each payload has its stated size
+/// within the limit.
 pub fn check_batch(bytes: &[u8]) -> bool {
     let mut batch = Bytes::copy_from_slice(bytes);
     let mut incomplete = BTreeMap::new();
@@ -34,7 +36,8 @@ pub fn check_batch(bytes: &[u8]) -> bool {
             Entry::Start(Start { id, size, payload, .. }) => {
                 assert!(size <= MAX_SIZE);
                 assert_eq!(payload.map(|it| it.len()), (size <= PIECE_BYTES).then_some(size));
-                // A small payload also travels in a piece if the server had no memory for it at first.
+                // A small payload also travels in a piece if the server had no memory for it at
+                // first.
                 incomplete.insert(id, (size, Pieces::new(size)));
             }
             Entry::Piece(id, piece) => {

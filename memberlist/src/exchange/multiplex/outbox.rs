@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::entry::{Entry, PIECE_BYTES, Start};
 
-/// Each batch has signals, then starts, then one piece. So a large payload and many small ones share the bandwidth.
+/// Each batch has signals, then starts, then one piece. So a large payload and many small ones
+/// share the bandwidth.
 #[derive(Default)]
 pub(super) struct Outbox {
     /// The entries without a payload.
@@ -49,7 +50,8 @@ impl Outbox {
         }
     }
 
-    /// Lets the stream's reader add entries without a wake-up: see [`read_and_write`](super::read_and_write).
+    /// Lets the stream's reader add entries without a wake-up: see
+    /// [`read_and_write`](super::read_and_write).
     pub(super) fn forget_writer(&mut self) {
         self.writer = None;
     }
@@ -85,8 +87,8 @@ impl Outbox {
             Entry::Start(start).write(&mut batch);
         }
 
-        // Large payloads travel one after the other, so the first one completes and frees its memory
-        // early. A piece must not overtake the start of its payload.
+        // Large payloads travel one after the other, so the first one completes and frees its
+        // memory early. A piece must not overtake the start of its payload.
         let first = self.payloads.first_entry();
         if let Some(mut rest) = first.filter(|rest| !self.starts.contains_key(rest.key())) {
             let id = *rest.key();

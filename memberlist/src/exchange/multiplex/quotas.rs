@@ -1,7 +1,7 @@
 //! The resources for which the calls of all streams wait.
 //!
-//! Each resource serves its waiters in the order of their arrival, and only one call of each sender waits there. So the
-//! senders take turns, however many calls each of them has open.
+//! Each resource serves its waiters in the order of their arrival, and only one call of each sender
+//! waits there. So the senders take turns, however many calls each of them has open.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use crate::stream::memory::{Share, StreamMemory};
 
 /// The number of open requests of all clients together, and the number of open messages.
 const MAX_OPEN_CALLS: usize = 65_536;
-/// The memory for the payloads of requests that fit a start, in bytes. Messages have as much. Large payloads cannot take it.
+/// The memory for the payloads of requests that fit a start, in bytes. Messages have as much. Large
+/// payloads cannot take it.
 const SMALL_PAYLOADS_BYTES: usize = 16 << 20;
 
 /// Messages and requests have their own limits, so that a full inbox delays no request.
@@ -29,7 +30,8 @@ pub(super) struct Quota {
     exclusive: Option<StreamMemory>,
 }
 
-/// The calls of one sender wait here until they are its next one. All streams of the sender share these locks.
+/// The calls of one sender wait here until they are its next one. All streams of the sender share
+/// these locks.
 #[derive(Default)]
 pub(super) struct SenderTurns {
     pub(super) requests: MemoryTurns,

@@ -1,7 +1,7 @@
 //! The identifiers of delivered messages.
 //!
-//! Identifiers are random and differ for each receiver, so an attacker cannot block a message by sending its identifier
-//! first.
+//! Identifiers are random and differ for each receiver, so an attacker cannot block a message by
+//! sending its identifier first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
@@ -17,11 +17,13 @@ use super::id::MessageId;
 
 /// The number of identifiers that are remembered, over all sources.
 pub(super) const MAX_REMEMBERED: usize = 65_536;
-/// The time without a new message after which a source is idle. Its automatic retries have ended by then.
+/// The time without a new message after which a source is idle. Its automatic retries have ended by
+/// then.
 const IDLE_AFTER: Duration = Duration::from_secs(300);
 /// The interval at which a full table looks for idle sources.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The number of identifiers that idle sources keep together. An application may repeat a message after a long outage.
+/// The number of identifiers that idle sources keep together. An application may repeat a message
+/// after a long outage.
 const KEPT_FOR_IDLE: usize = MAX_REMEMBERED / 16;
 
 /// The sender to which an identifier is attributed. No peer can forge the source of another peer.
@@ -29,8 +31,8 @@ const KEPT_FOR_IDLE: usize = MAX_REMEMBERED / 16;
 pub(super) enum Source {
     /// A name that the transport has verified.
     Verified(NodeId),
-    /// An IPv4 address, or the first 64 bits of an IPv6 address, because one host may have all addresses of
-    /// such a network.
+    /// An IPv4 address, or the first 64 bits of an IPv6 address, because one host may have all
+    /// addresses of such a network.
     Network(IpAddr),
 }
 
@@ -49,14 +51,15 @@ impl Source {
 
 /// The delivery of a message. The cell is set when the application has the message.
 ///
-/// If several copies arrive at the same time, one of them is delivered. If its stream breaks first, the next copy is
-/// delivered.
+/// If several copies arrive at the same time, one of them is delivered. If its stream breaks first,
+/// the next copy is delivered.
 pub(super) type Delivery = Arc<OnceCell<()>>;
 
 /// The messages that were delivered last, or are being delivered.
 ///
-/// If there are too many identifiers, the source with the most identifiers loses its oldest one. So no source can
-/// displace the identifiers of sources with fewer. Idle sources lose identifiers first, or former members would fill the table.
+/// If there are too many identifiers, the source with the most identifiers loses its oldest one. So
+/// no source can displace the identifiers of sources with fewer. Idle sources lose identifiers
+/// first, or former members would fill the table.
 #[derive(Default)]
 pub(super) struct Delivered(Mutex<Remembered>);
 

@@ -5,8 +5,8 @@ use siphasher::sip128::SipHasher13;
 
 /// Identifies a reliable message, so that the receiver delivers it only once.
 ///
-/// [`Memberlist::new_message_id`](crate::Memberlist::new_message_id) creates one. An application may also use
-/// its own bytes, which should be as hard to guess as random ones.
+/// [`Memberlist::new_message_id`](crate::Memberlist::new_message_id) creates one. An application
+/// may also use its own bytes, which should be as hard to guess as random ones.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct MessageId(pub(super) [u8; 16]);
 
@@ -23,8 +23,8 @@ impl MessageId {
 
     /// Returns the identifier on the wire, which is different for each receiver.
     ///
-    /// A message may go to several members under one identifier. With different identifiers on the wire, no receiver
-    /// can use up the identifier at another member.
+    /// A message may go to several members under one identifier. With different identifiers on the
+    /// wire, no receiver can use up the identifier at another member.
     pub(super) fn towards(self, receiver: &NodeId) -> Self {
         let name = receiver.as_str().as_bytes();
         Self(SipHasher13::new_with_key(&self.0).hash(name).as_bytes())

@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use crate::delegate::UserMessage;
 use crate::stream::memory::Share;
 
-/// A message with its share of the memory limit for streams. The share becomes free when the message is dropped.
+/// A message with its share of the memory limit for streams. The share becomes free when the
+/// message is dropped.
 pub(crate) struct Delivery {
     pub(crate) message: UserMessage,
     pub(crate) _share: Share,
@@ -19,7 +20,8 @@ pub(crate) struct Delivery {
 /// The sending end of the application's queue.
 pub(crate) type Inbox = mpsc::Sender<Box<Delivery>>;
 
-/// A queue of user messages, and a [`Stream`] of them: see [`Builder::messages`](crate::Builder::messages).
+/// A queue of user messages, and a [`Stream`] of them: see
+/// [`Builder::messages`](crate::Builder::messages).
 pub struct Messages(pub(crate) mpsc::Receiver<Box<Delivery>>);
 
 impl fmt::Debug for Messages {

@@ -1,13 +1,15 @@
 //! Reliable messages: one user message over a stream, delivered once (`docs/WIRE.md`).
 //!
-//! A stream may break after the delivery and before the receipt. So the sender retries with the same identifier, and the
-//! receiver remembers the identifiers of delivered messages.
+//! A stream may break after the delivery and before the receipt. So the sender retries with the
+//! same identifier, and the receiver remembers the identifiers of delivered messages.
 //!
-//! Messages share a [multiplexed](super::multiplex) stream. For members of releases up to 0.1.3, [`single`] opens a stream
-//! for each message. There, a *head* with the identifier and the names of both nodes precedes the message. Nodes of release
-//! 0.1.0 reject the head, and receive the message without one.
+//! Messages share a [multiplexed](super::multiplex) stream. For members of releases up to 0.1.3,
+//! [`single`] opens a stream for each message. There, a *head* with the identifier and the names of
+//! both nodes precedes the message. Nodes of release 0.1.0 reject the head, and receive the message
+//! without one.
 //!
-//! In Go's format, a message has no receipt. It counts as delivered when the peer has read it and closes the stream.
+//! In Go's format, a message has no receipt. It counts as delivered when the peer has read it and
+//! closes the stream.
 
 mod delivered;
 mod id;
@@ -26,13 +28,14 @@ use memberlist_protocol::wire::stream::StreamError;
 pub use id::MessageId;
 pub(super) use serve::{deliver, serve, serve_without_head};
 
-/// Bit 0 of a head's flags: the sender waits for an answer before it sends the message. Bit 1 asks to reuse the stream,
-/// which this node neither asks for nor grants.
+/// Bit 0 of a head's flags: the sender waits for an answer before it sends the message. Bit 1 asks
+/// to reuse the stream, which this node neither asks for nor grants.
 const WAITS: u8 = 1;
 
 /// Status of an answer to a head: the receiver is ready for the message.
 const GO_ON: u8 = 2;
-/// Status of a receipt on a multiplexed stream: the receiver has no room for another waiting message.
+/// Status of a receipt on a multiplexed stream: the receiver has no room for another waiting
+/// message.
 pub(super) const NO_ROOM: u8 = 7;
 
 /// The head that precedes a message.

@@ -100,8 +100,8 @@ pub(crate) async fn serve_without_head(
     } else if let Ok(queued) = timeout(shared.context.timeout / 3, &mut enqueue).await {
         Some(queued)
     } else {
-        // Go's format has no `WAIT`, so the stream ends before the sender's timeout does. The message keeps its slot until
-        // it is in the queue, or the application drops the queue.
+        // Go's format has no `WAIT`, so the stream ends before the sender's timeout does. The
+        // message keeps its slot until it is in the queue, or the application drops the queue.
         let (finished, _queued) = tokio::join!(channel.finish(), enqueue);
         return finished;
     };

@@ -1,4 +1,5 @@
-//! Sends a reliable message on a stream of its own, to Go nodes and to members of releases up to 0.1.3.
+//! Sends a reliable message on a stream of its own, to Go nodes and to members of releases up to
+//! 0.1.3.
 
 use memberlist_protocol::Peer;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
@@ -16,7 +17,8 @@ use crate::stream::refused::busy_delay;
 
 /// Makes one attempt in the native format, and returns the status of the receipt.
 ///
-/// If the member may have the message already, the payload waits until the member has checked the identifier.
+/// If the member may have the message already, the payload waits until the member has checked the
+/// identifier.
 pub(super) async fn send_with_head(
     caller: &Caller<'_>,
     call: &Call,
@@ -71,7 +73,8 @@ async fn next_status(channel: &mut Channel, peer: &Peer) -> Result<u8, Failure> 
 
 /// Makes one attempt without a head, and returns the status of the receipt.
 ///
-/// The receiver cannot detect a copy of such a message. So each failure counts as a refusal, unless the peer is busy.
+/// The receiver cannot detect a copy of such a message. So each failure counts as a refusal, unless
+/// the peer is busy.
 pub(super) async fn send_without_head(
     caller: &Caller<'_>,
     call: &Call,

@@ -1,4 +1,5 @@
-//! What a node remembers about reliable messages: their identifiers, and the form that each peer supports.
+//! What a node remembers about reliable messages: their identifiers, and the form that each peer
+//! supports.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,7 +50,8 @@ impl Reliable {
         Self { secret, is_simulated, ..Self::default() }
     }
 
-    /// Records the shutdown. The task of an open stream may run for a moment longer, but must accept nothing.
+    /// Records the shutdown. The task of an open stream may run for a moment longer, but must
+    /// accept nothing.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
     }

@@ -130,7 +130,8 @@ fn a_simulated_node_repeats_its_identifiers() {
     assert_eq!(first_id(), first_id());
 }
 
-/// The sender repeats an unanswered message on a new stream, which reaches the next process at this address.
+/// The sender repeats an unanswered message on a new stream, which reaches the next process at this
+/// address.
 #[tokio::test(start_paused = true)]
 async fn an_open_stream_accepts_no_message_after_the_shutdown() {
     let b = Receiver::new(16);

@@ -21,10 +21,12 @@ pub enum RequestError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The member was unreachable, or busy for the whole timeout. Its handler has not received the request.
+    /// The member was unreachable, or busy for the whole timeout. Its handler has not received the
+    /// request.
     #[error("the request was not delivered: {0}")]
     NotDelivered(ExchangeError),
-    /// The member is shutting down, its application reads no requests, or its release does not support them.
+    /// The member is shutting down, its application reads no requests, or its release does not
+    /// support them.
     #[error(
         "the member has no handler for requests; it is shutting down, or was started without `Builder::requests`"
     )]
@@ -35,7 +37,8 @@ pub enum RequestError {
     /// The request was sent, but no answer arrived in this time.
     #[error("no answer to the request within {0:?}")]
     Timeout(Duration),
-    /// The request was sent, but the stream broke or the member was declared dead before the answer.
+    /// The request was sent, but the stream broke or the member was declared dead before the
+    /// answer.
     #[error("the request was interrupted before its answer: {0}")]
     Interrupted(ExchangeError),
     /// This node was shut down.
@@ -44,7 +47,8 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Returns whether the handler may have received the request. If not, a repetition cannot have a second effect.
+    /// Returns whether the handler may have received the request. If not, a repetition cannot have
+    /// a second effect.
     pub fn may_be_delivered(&self) -> bool {
         matches!(self, Self::Dropped | Self::Timeout(_) | Self::Interrupted(_) | Self::Closed(_))
     }

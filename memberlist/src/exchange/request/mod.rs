@@ -1,10 +1,12 @@
-//! Requests: one payload for a member's application, whose answer returns on the same stream (`docs/WIRE.md`).
+//! Requests: one payload for a member's application, whose answer returns on the same stream
+//! (`docs/WIRE.md`).
 //!
-//! An answer needs no stream of its own, so it also reaches a sender that the receiver does not list yet. A request that
-//! may have reached the handler is never repeated: only the application can decide whether a repetition is safe.
+//! An answer needs no stream of its own, so it also reaches a sender that the receiver does not
+//! list yet. A request that may have reached the handler is never repeated: only the application
+//! can decide whether a repetition is safe.
 //!
-//! Requests share a [multiplexed](super::multiplex) stream. [`single`] is the form of releases up to 0.1.2, with a stream
-//! for each request.
+//! Requests share a [multiplexed](super::multiplex) stream. [`single`] is the form of releases up
+//! to 0.1.2, with a stream for each request.
 
 mod error;
 mod inbox;

@@ -17,8 +17,8 @@ use crate::exchange::caller::Caller;
 use crate::exchange::multiplex::Purpose;
 use crate::stream::memory::Share;
 
-/// How often a waiting request checks that its member is live. With a watch, each change of the view would wake all
-/// requests.
+/// How often a waiting request checks that its member is live. With a watch, each change of the
+/// view would wake all requests.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Caller<'_> {
@@ -76,7 +76,8 @@ impl Caller<'_> {
     async fn ask(&self, call: &Call, deadline: Deadline) -> Result<Bytes, RequestError> {
         let peer = call.peer();
         check_format(self.shared, &peer).await?;
-        // A record can lose its extensions on the way, and then shows nothing about the member's release.
+        // A record can lose its extensions on the way, and then shows nothing about the member's
+        // release.
         let mut multiplexes =
             call.to.supports(Capability::MultiplexesRequests) || call.to.extensions.is_empty();
         let mut backoff = Backoff::default();
@@ -137,7 +138,8 @@ async fn loss_of_member(shared: &Shared, call: &Call) -> ExchangeError {
 
 /// Checks that the member reads the native format. Go's format has no requests.
 ///
-/// A member shows its format in its acks, and may not have been probed yet. This function pings it until it answers.
+/// A member shows its format in its acks, and may not have been probed yet. This function pings it
+/// until it answers.
 async fn check_format(shared: &Shared, peer: &Peer) -> Result<(), RequestError> {
     let is_mixed = shared.context.format == WireFormat::Mixed;
     while is_mixed && shared.dialect_for(peer).await? != Dialect::Native {
@@ -172,7 +174,8 @@ mod tests {
     use crate::stream::channel::Channel;
     use crate::stream::refused::UNKNOWN_TOPIC;
 
-    /// Serves streams as release 0.1.2 does, and returns each payload. Counts the rejected multiplexed streams.
+    /// Serves streams as release 0.1.2 does, and returns each payload. Counts the rejected
+    /// multiplexed streams.
     fn spawn_older_member(transport: MemoryTransport) -> Arc<AtomicUsize> {
         let (handler, mut requests) = Handler::new(1);
         tokio::spawn(async move {
@@ -207,7 +210,8 @@ mod tests {
         rejected
     }
 
-    /// Sends a request every 2 ms to an older member with these extensions. Returns the number of rejected streams.
+    /// Sends a request every 2 ms to an older member with these extensions. Returns the number of
+    /// rejected streams.
     async fn ask_older_member(extensions: Extensions) -> usize {
         let network = MemoryNetwork::new(1);
         let delay = Duration::from_millis(5);

@@ -21,7 +21,8 @@ use crate::stream::open::unexpected;
 /// The longest head in bytes: flags, timeout, and two names with their lengths.
 pub(super) const MAX_HEAD_BYTES: usize = 1 + 4 + 2 * 256;
 
-/// The flags of a head. The only one asks to reuse the stream, which this node neither asks for nor grants.
+/// The flags of a head. The only one asks to reuse the stream, which this node neither asks for nor
+/// grants.
 const NO_FLAGS: u8 = 0;
 
 /// The fields before the payload of a request.
@@ -90,7 +91,8 @@ pub(super) async fn ask(
     }
 }
 
-/// Passes a request to the application, and sends its answer. Meanwhile, `WAIT` keeps the stream from timing out.
+/// Passes a request to the application, and sends its answer. Meanwhile, `WAIT` keeps the stream
+/// from timing out.
 ///
 /// Returns the reason if the request was rejected.
 pub(crate) async fn serve(
@@ -118,7 +120,8 @@ pub(crate) async fn serve(
     let outcome = result.unwrap_or(RequestError::Timeout(within).into());
     let response = response_to(&outcome);
     channel.respond(response.status, response.body).await?;
-    // The sender closes the stream when it has the answer. Until then, `outcome` makes a leaving node wait.
+    // The sender closes the stream when it has the answer. Until then, `outcome` makes a leaving
+    // node wait.
     channel.finish_refused().await?;
     Ok(None)
 }

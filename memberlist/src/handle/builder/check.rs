@@ -1,9 +1,9 @@
 //! Checks at the start of a node that its settings fit each other and the transport.
 //!
-//! - With some combinations of the switches for label and encryption, nodes would reject each other. Such a combination is
-//!   an error, or a warning if the switch can be changed at run time.
-//! - The longest announcement of the node must fit into a packet with label and encryption, even if neither is in use. A
-//!   node that cannot announce itself cannot refute its own death.
+//! - With some combinations of the switches for label and encryption, nodes would reject each
+//!   other. Such a combination is an error, or a warning if the switch can be changed at run time.
+//! - The longest announcement of the node must fit into a packet with label and encryption, even if
+//!   neither is in use. A node that cannot announce itself cannot refute its own death.
 
 use std::sync::Arc;
 
@@ -57,7 +57,8 @@ fn assured(transport: &dyn DynTransport) -> Result<usize, StartError> {
     Ok(limit)
 }
 
-/// Checks the name against the certificate. If the names differ, peers would reject this node's announcements.
+/// Checks the name against the certificate. If the names differ, peers would reject this node's
+/// announcements.
 fn check_name(id: &NodeId, transport: &dyn DynTransport) -> Result<(), StartError> {
     match transport.own_name() {
         Some(certified) if *certified != *id.as_str() => {
@@ -67,7 +68,8 @@ fn check_name(id: &NodeId, transport: &dyn DynTransport) -> Result<(), StartErro
     }
 }
 
-/// Checks that the node has keys and enforces them, if the transport has no other way to authenticate peers.
+/// Checks that the node has keys and enforces them, if the transport has no other way to
+/// authenticate peers.
 fn check_keys(sealing: &Sealing, transport: &dyn DynTransport) -> Result<(), StartError> {
     if !transport.needs_cluster_keys() {
         return Ok(());
@@ -83,8 +85,8 @@ fn check_keys(sealing: &Sealing, transport: &dyn DynTransport) -> Result<(), Sta
     }
 }
 
-/// Checks that this node's announcement fits into a packet, even if encryption or the label is switched on
-/// later.
+/// Checks that this node's announcement fits into a packet, even if encryption or the label is
+/// switched on later.
 fn check_announcement(
     protocol: &memberlist_protocol::Config,
     id: &NodeId,
@@ -110,8 +112,8 @@ fn check_announcement(
     Ok(())
 }
 
-/// Finds settings that contradict each other, and that no step of a roll-out needs. Returns an error if only a restart
-/// can change them, otherwise the text of a warning.
+/// Finds settings that contradict each other, and that no step of a roll-out needs. Returns an
+/// error if only a restart can change them, otherwise the text of a warning.
 fn contradiction(config: &Config) -> Result<Option<&'static str>, StartError> {
     let omits_own_label = !config.label.is_empty() && !config.label_outgoing;
     if omits_own_label && config.inbound_label == InboundLabel::Check {

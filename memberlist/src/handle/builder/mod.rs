@@ -1,7 +1,8 @@
 //! Starts a node from its settings.
 //!
-//! [`Builder`] creates the state machine and the shared state, and spawns the tasks of `driver`. Before that, [`check`]
-//! rejects settings that conflict with each other or do not fit the transport.
+//! [`Builder`] creates the state machine and the shared state, and spawns the tasks of `driver`.
+//! Before that, [`check`] rejects settings that conflict with each other or do not fit the
+//! transport.
 
 pub(crate) mod check;
 
@@ -125,8 +126,8 @@ impl Builder {
 
     /// Creates a queue for user messages. The delegate then receives no messages.
     ///
-    /// Read the queue with [`Messages::next`]. When [`Config::message_capacity`] messages are queued, messages from
-    /// packets are dropped and counted, and messages from streams wait.
+    /// Read the queue with [`Messages::next`]. When [`Config::message_capacity`] messages are
+    /// queued, messages from packets are dropped and counted, and messages from streams wait.
     pub fn messages(mut self) -> (Self, Messages) {
         let (sender, receiver) = mpsc::channel(queue_capacity(&self.config));
         self.messages = Some(sender);
@@ -135,9 +136,9 @@ impl Builder {
 
     /// Creates a queue for the [requests](Memberlist::request) of other members.
     ///
-    /// Read the queue with [`IncomingRequests::next`]. When [`Config::message_capacity`] requests are queued, further
-    /// ones wait until their timeout. Without the queue, or after it is dropped, senders get
-    /// [`RequestError::NoHandler`](crate::RequestError::NoHandler).
+    /// Read the queue with [`IncomingRequests::next`]. When [`Config::message_capacity`] requests
+    /// are queued, further ones wait until their timeout. Without the queue, or after it is
+    /// dropped, senders get [`RequestError::NoHandler`](crate::RequestError::NoHandler).
     pub fn requests(mut self) -> (Self, IncomingRequests) {
         let (handler, requests) = Handler::new(queue_capacity(&self.config));
         self.handler = handler;
@@ -171,7 +172,8 @@ impl Builder {
         let machine = new_machine(&config, &checked, &delegate, &*transport, &mut rng)?;
         let Checked { id, layers, .. } = checked;
 
-        // The span has the level `error`, so that no filter removes the node's name from its log lines.
+        // The span has the level `error`, so that no filter removes the node's name from its log
+        // lines.
         let span = error_span!("memberlist", own = %id);
         transport.set_metrics_labels(&config.transport_labels());
         let (alive, receiver) = mpsc::channel(COMMAND_CAPACITY);
@@ -317,7 +319,8 @@ impl Builder {
     }
 }
 
-/// This function is not generic, so this crate also compiles the driver and the futures of the transport.
+/// This function is not generic, so this crate also compiles the driver and the futures of the
+/// transport.
 #[cfg(feature = "net")]
 fn start_net(
     transport: NetTransport,
@@ -371,8 +374,8 @@ fn rng_for(transport: &dyn DynTransport) -> Result<StdRng, StartError> {
 
 /// Asks the delegate for the decisions that the state machine needs.
 ///
-/// A peer may be able to make the delegate panic, and this must not end the node. So a panic counts as a rejection, or
-/// as an empty result.
+/// A peer may be able to make the delegate panic, and this must not end the node. So a panic counts
+/// as a rejection, or as an empty result.
 struct Decisions {
     delegate: Arc<dyn Delegate>,
     /// Whether the transport's streams show the exit of a process.

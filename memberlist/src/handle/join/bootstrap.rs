@@ -1,14 +1,16 @@
 //! Joins the seeds whenever the node is alone, and checks them periodically while it has members.
 //!
-//! The node may start before the other members, or before the host names of the seeds resolve. So it retries:
+//! The node may start before the other members, or before the host names of the seeds resolve. So
+//! it retries:
 //!
 //! - One attempt runs at a time. The backoff between two attempts grows from [`FIRST_BACKOFF`] to
 //!   [`Config::seed_retry_interval`](crate::Config::seed_retry_interval).
-//! - The first attempt is always made. Later attempts are made only while the node has no other members, and has not
-//!   left.
+//! - The first attempt is always made. Later attempts are made only while the node has no other
+//!   members, and has not left.
 //! - The tasks end with the node, and do not keep the node alive.
 //!
-//! A second task resolves the seeds for the checks. The state machine decides which of their addresses to contact.
+//! A second task resolves the seeds for the checks. The state machine decides which of their
+//! addresses to contact.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -39,7 +41,8 @@ use crate::seeds::resolve::Resolver;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest time for which unreachable seeds cause no warning and no finding.
 const MAX_QUIET_TIME: Duration = Duration::from_secs(30);
-/// The interval at which a running attempt looks for a rejection. Until then, another seed can admit this node.
+/// The interval at which a running attempt looks for a rejection. Until then, another seed can
+/// admit this node.
 const REJECTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which an attempt checks whether the application still has a handle.
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -83,10 +86,11 @@ async fn check_periodically(node: Weak<Inner>, seeds: Vec<String>, mut schedule:
     }
 }
 
-/// Returns the addresses of a seed in the IP version of this node, or all of them if the seed has none in that version.
+/// Returns the addresses of a seed in the IP version of this node, or all of them if the seed has
+/// none in that version.
 ///
-/// A member advertises one address. Its address in the other version would look like the member of another cluster, and
-/// cause a join at each check.
+/// A member advertises one address. Its address in the other version would look like the member of
+/// another cluster, and cause a join at each check.
 fn in_one_version(mut seed: Vec<Peer>, own_addr: SocketAddr) -> Vec<Peer> {
     let has_own_version = |peer: &Peer| peer.addr.is_ipv4() == own_addr.is_ipv4();
     if seed.iter().any(has_own_version) {
@@ -153,12 +157,13 @@ async fn join_while_alone(
     mut rng: StdRng,
 ) {
     let mut backoff = Backoff::new(FIRST_BACKOFF.min(longest), longest);
-    // The application may wait for the results. So the first attempt is made even if the node is no longer
-    // alone.
+    // The application may wait for the results. So the first attempt is made even if the node is no
+    // longer alone.
     let mut is_first = true;
     let mut attempts = None;
     loop {
-        // This reference is dropped before the backoff, so that the node ends with the application's last handle.
+        // This reference is dropped before the backoff, so that the node ends with the
+        // application's last handle.
         let Some(node) = node.upgrade().filter(|node| !node.alive.is_closed()) else { return };
 
         let tries = is_alone(&node) || is_first;
@@ -188,8 +193,8 @@ async fn join_while_alone(
     }
 }
 
-/// Waits until the application has no handle left. A silent seed can delay an attempt for long, and this must not keep
-/// the node's port in use.
+/// Waits until the application has no handle left. A silent seed can delay an attempt for long, and
+/// this must not keep the node's port in use.
 async fn abandoned(inner: &Arc<Inner>) {
     while Arc::strong_count(inner) > 1 {
         sleep(HANDLE_CHECK_INTERVAL).await;
@@ -205,7 +210,8 @@ fn is_alone(node: &Inner) -> bool {
 
 /// The attempts since this node last had other members.
 struct Attempts {
-    /// The time from which unreachable seeds are reported. While a cluster starts or a seed restarts, they are normal.
+    /// The time from which unreachable seeds are reported. While a cluster starts or a seed
+    /// restarts, they are normal.
     quiet_until: Instant,
     has_warned: bool,
 }

@@ -29,7 +29,8 @@ pub(super) fn invalid_seeds(seeds: &[String], default_port: u16) -> Option<Findi
     list(mistakes).map(Finding::InvalidSeeds)
 }
 
-/// Returns the failed lookups and addresses, except for those of this node and of members that have left.
+/// Returns the failed lookups and addresses, except for those of this node and of members that have
+/// left.
 pub(super) fn unreachable_seeds(
     results: &[SeedResult],
     own_addr: SocketAddr,

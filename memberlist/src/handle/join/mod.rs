@@ -1,9 +1,11 @@
-//! Joins a cluster through seeds: when the application calls `join`, or automatically in [`bootstrap`].
+//! Joins a cluster through seeds: when the application calls `join`, or automatically in
+//! [`bootstrap`].
 //!
-//! A host name may resolve to the addresses of all members of a large cluster, and each contact transfers the whole
-//! state. So only a few addresses are contacted at first. The answers list the members of the cluster, whose addresses
-//! are then skipped. The remaining addresses are contacted until several answers in a row come from known members.
-//! Nodes that start at the same time may have formed several clusters, and these contacts merge them.
+//! A host name may resolve to the addresses of all members of a large cluster, and each contact
+//! transfers the whole state. So only a few addresses are contacted at first. The answers list the
+//! members of the cluster, whose addresses are then skipped. The remaining addresses are contacted
+//! until several answers in a row come from known members. Nodes that start at the same time may
+//! have formed several clusters, and these contacts merge them.
 
 mod bootstrap;
 mod failure;
@@ -33,8 +35,8 @@ use crate::seeds::target::Target;
 
 /// The number of addresses of one name that are contacted at the same time.
 const CONTACTS_AT_ONCE: usize = 3;
-/// If no address answers within this time, [`CONTACTS_AT_ONCE`] more are contacted. So silent addresses delay a join
-/// only a little.
+/// If no address answers within this time, [`CONTACTS_AT_ONCE`] more are contacted. So silent
+/// addresses delay a join only a little.
 const MAX_SILENCE: Duration = Duration::from_millis(500);
 
 /// A parsed seed. If it names a service, the SRV records are already resolved to targets.
@@ -162,9 +164,10 @@ impl Inner {
 
     /// Joins through the addresses of one name, in this order.
     ///
-    /// After a member has answered, addresses of known members are skipped. This does not skip all known members:
-    /// behind NAT, or with both IPv4 and IPv6, a member may advertise an address that the name does not have. So the
-    /// join also ends when the last [`CONTACTS_AT_ONCE`] answers came from members that were already known.
+    /// After a member has answered, addresses of known members are skipped. This does not skip all
+    /// known members: behind NAT, or with both IPv4 and IPv6, a member may advertise an address
+    /// that the name does not have. So the join also ends when the last [`CONTACTS_AT_ONCE`]
+    /// answers came from members that were already known.
     async fn join_any(
         &self,
         addrs: Vec<SocketAddr>,
@@ -191,7 +194,8 @@ impl Inner {
             }
 
             let ended = tokio::select! {
-                // After a stall of the process, an answer and the timeout may both be ready. The answer comes first.
+                // After a stall of the process, an answer and the timeout may both be ready. The
+                // answer comes first.
                 biased;
                 ended = running.next() => ended,
                 () = sleep(MAX_SILENCE) => {

@@ -1,8 +1,9 @@
 //! Sends requests about keys to many members, while members join and leave.
 //!
-//! A member that leaves or fails during its request counts as absent, as if it had done so before the step. The update
-//! about that may arrive after the error of the request, so a request is retried for a while. In a large cluster, a suspicion
-//! lasts longer than that, so the request also waits for its end.
+//! A member that leaves or fails during its request counts as absent, as if it had done so before
+//! the step. The update about that may arrive after the error of the request, so a request is
+//! retried for a while. In a large cluster, a suspicion lasts longer than that, so the request also
+//! waits for its end.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ use crate::stream::refused::is_wrong_key;
 /// The requests of one step, by member.
 pub(super) type Requests = keys::Requests<SecretKey>;
 
-/// The maximum number of rounds for one request. Later rounds are for members that joined in the meantime.
+/// The maximum number of rounds for one request. Later rounds are for members that joined in the
+/// meantime.
 const ROUNDS: usize = 3;
 /// The number of probe intervals for which a request to a live member is retried.
 const RETRY_INTERVALS: u32 = 5;
@@ -56,7 +58,8 @@ impl KeyManager<'_> {
                     break;
                 }
 
-                // The latest report has the current absent members, so it takes the earlier answers.
+                // The latest report has the current absent members, so it takes the earlier
+                // answers.
                 let mut answered = self.ask(round).await;
                 answered.answers.append(&mut report.answers);
                 report = answered;
@@ -65,8 +68,8 @@ impl KeyManager<'_> {
         })
     }
 
-    /// Sends each request to its member. This node carries out its own request last, so that it can decrypt the
-    /// messages of all others until then.
+    /// Sends each request to its member. This node carries out its own request last, so that it can
+    /// decrypt the messages of all others until then.
     pub(super) fn ask(&self, requests: Requests) -> BoxFuture<'_, KeyReport> {
         Box::pin(async move {
             let context = self.context;
@@ -91,14 +94,16 @@ impl KeyManager<'_> {
         })
     }
 
-    /// Drops the requests to members that have restarted since the list from which the requests derive.
+    /// Drops the requests to members that have restarted since the list from which the requests
+    /// derive.
     pub(super) fn unless_restarted(&self, mut requests: Requests, list: &KeyReport) -> Requests {
         let listed_run = |name: &NodeId| list.answers.get(name)?.run;
         requests.retain(|name, _| self.live_peer(name, listed_run(name)).is_some());
         requests
     }
 
-    /// Works like [`ask`](Self::ask), but fails if a member has missed its request because of a restart.
+    /// Works like [`ask`](Self::ask), but fails if a member has missed its request because of a
+    /// restart.
     pub(super) async fn ask_listed(&self, requests: Requests) -> Result<KeyReport, KeysError> {
         let listed: Vec<_> = requests.keys().cloned().collect();
         let report = self.ask(requests).await;
@@ -108,7 +113,8 @@ impl KeyManager<'_> {
         if listed.iter().any(has_missed) { Err(KeysError::Unsettled) } else { Ok(report) }
     }
 
-    /// Exchanges histories with these members, and returns the summaries of those that have answered, and this node's.
+    /// Exchanges histories with these members, and returns the summaries of those that have
+    /// answered, and this node's.
     pub(super) async fn exchange_histories(
         &self,
         members: &[NodeId],
@@ -135,7 +141,8 @@ impl KeyManager<'_> {
         })
     }
 
-    /// Runs a request with each of these members but this node. Omits the members that are no longer live.
+    /// Runs a request with each of these members but this node. Omits the members that are no
+    /// longer live.
     pub(super) async fn ask_others<R, F: Future<Output = Result<R, KeyFailure>>>(
         &self,
         members: &[NodeId],
@@ -187,7 +194,8 @@ impl KeyManager<'_> {
             let is_last_attempt = is_closed || began.elapsed() >= self.pause * RETRY_INTERVALS;
             may_wait &= !is_closed;
             if is_last_attempt && may_wait && self.suspicion_of(name).is_some() {
-                // A member may be suspected again and again, so only one suspicion delays a request.
+                // A member may be suspected again and again, so only one suspicion delays a
+                // request.
                 may_wait = false;
                 self.until_suspicion_ends(name).await;
             } else if is_last_attempt {
@@ -222,7 +230,8 @@ impl KeyManager<'_> {
         }
     }
 
-    /// Returns a live member, unless it has restarted. A request names revisions that only the former process had.
+    /// Returns a live member, unless it has restarted. A request names revisions that only the
+    /// former process had.
     fn live_peer(&self, name: &NodeId, run: Option<RunId>) -> Option<Peer> {
         let member =
             self.local.roster.hub.member(name.as_str()).filter(|member| member.state.is_live())?;
@@ -238,8 +247,8 @@ impl KeyManager<'_> {
 
     /// Returns the members that failed or left, including forgotten ones.
     ///
-    /// These members miss every change until they return. A member that left may still run, and return with its old
-    /// keys.
+    /// These members miss every change until they return. A member that left may still run, and
+    /// return with its old keys.
     async fn absent(&self) -> Vec<NodeId> {
         let gone = self.local.roster.all().await.into_iter().filter(|known| !known.state.is_live());
         gone.map(|known| known.name).collect::<SortedSet<_>>().into_iter().collect()

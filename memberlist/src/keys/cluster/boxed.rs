@@ -1,4 +1,5 @@
-//! The steps as boxed futures, so that an application does not compile them: see [`crate::dyn_transport`].
+//! The steps as boxed futures, so that an application does not compile them: see
+//! [`crate::dyn_transport`].
 
 use futures_util::future::BoxFuture;
 use memberlist_security::{Fingerprint, SecretKey};

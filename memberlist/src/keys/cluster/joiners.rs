@@ -1,8 +1,9 @@
 //! The members that join during a rotation.
 //!
-//! A step needs several rounds with the same members, which a large cluster with frequent joins never has. So a
-//! [`Rotation`](memberlist_protocol::keys::Rotation) sees only the members of its first list, and the others follow its
-//! steps. They delay a removal only while they encrypt with an old key.
+//! A step needs several rounds with the same members, which a large cluster with frequent joins
+//! never has. So a [`Rotation`](memberlist_protocol::keys::Rotation) sees only the members of its
+//! first list, and the others follow its steps. They delay a removal only while they encrypt with
+//! an old key.
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::keys::{HeldKey, KeyId, KeyTable};
@@ -27,7 +28,8 @@ impl Joiners {
         Self { new, members: SortedSet::new(), keys, table: KeyTable::new() }
     }
 
-    /// Takes the joiners out of a list. One with an unknown key stays, since the rotation must handle that key.
+    /// Takes the joiners out of a list. One with an unknown key stays, since the rotation must
+    /// handle that key.
     pub(super) fn take_from(&mut self, table: &mut KeyTable) {
         // The first list has no joiners.
         if self.members.is_empty() {
@@ -64,7 +66,8 @@ impl Joiners {
         collect_btree(holders.map(|(member, _)| (member.clone(), KeyRequest::Remove(old, None))))
     }
 
-    /// Returns the joiners' requests for a step of the others. `is_activated` says whether this node uses the new key.
+    /// Returns the joiners' requests for a step of the others. `is_activated` says whether this
+    /// node uses the new key.
     pub(super) fn requests(&self, step: Option<&KeyRequest>, is_activated: bool) -> Requests {
         let new = self.new.fingerprint().to_bytes();
         let request = |keys: &[HeldKey]| {

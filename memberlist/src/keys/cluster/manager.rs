@@ -66,7 +66,8 @@ impl<'m> KeyManager<'m> {
         self.local.state().join_keys().to_vec()
     }
 
-    /// Returns the keys of every live member. A member that cannot save a change counts as a failure.
+    /// Returns the keys of every live member. A member that cannot save a change counts as a
+    /// failure.
     pub(super) async fn list_saved(&self) -> KeyReport {
         self.ask_all(&KeyRequest::List).await
     }
@@ -144,8 +145,8 @@ impl<'m> KeyManager<'m> {
         Ok(self.surveyed(removed).await)
     }
 
-    /// Lists the keys until two lists in a row agree about this key. The agreement proves that the first list was true
-    /// for all members at one moment.
+    /// Lists the keys until two lists in a row agree about this key. The agreement proves that the
+    /// first list was true for all members at one moment.
     async fn agreed(
         &self,
         step: &'static str,
@@ -173,7 +174,8 @@ impl<'m> KeyManager<'m> {
         Ok(())
     }
 
-    /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.
+    /// Fails if this node has left the cluster. Such a node receives no updates, so its list of
+    /// members is outdated.
     pub(super) fn check_present(&self) -> Result<(), KeysError> {
         let own = self.local.roster.hub.member(self.context.own.as_str());
         if own.is_some_and(|own| own.state == NodeState::Left) {

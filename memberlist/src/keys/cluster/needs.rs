@@ -129,8 +129,8 @@ impl KeyManager<'_> {
 
     /// Checks that the removal of a key locks out no absent host.
     ///
-    /// Returns `false` if a member that has joined or returned since the report changes the result, so that
-    /// the keys must be listed again.
+    /// Returns `false` if a member that has joined or returned since the report changes the result,
+    /// so that the keys must be listed again.
     pub(super) async fn may_remove(
         &self,
         key: Fingerprint,
@@ -210,8 +210,8 @@ impl KeyManager<'_> {
 
     fn needs<'a>(&'a self, report: &'a KeyReport, statuses: &'a Statuses) -> BoxFuture<'a, Needs> {
         Box::pin(async move {
-            // With a common join key, each absent host can get the primary key when it returns. But a
-            // node that has not reached its cluster must find out that hosts are absent.
+            // With a common join key, each absent host can get the primary key when it returns. But
+            // a node that has not reached its cluster must find out that hosts are absent.
             if report.has_common_join_key && self.has_reached_cluster(report) {
                 return Needs::default();
             }
@@ -259,7 +259,8 @@ impl KeyManager<'_> {
         self.local.note_left_seeds(&seeds).await;
 
         let known = self.local.roster.all().await;
-        // A name such as `localhost` also has addresses of an IP version that the cluster does not use.
+        // A name such as `localhost` also has addresses of an IP version that the cluster does not
+        // use.
         seeds.retain(|seed| known.iter().any(|it| it.addr.is_ipv4() == seed.addr.is_ipv4()));
         seeds.retain(|seed| !known.iter().any(|it| it.addr == seed.addr && it.state.is_live()));
         (seeds, unresolved)
@@ -339,11 +340,13 @@ fn keys_of_failed(
     needs
 }
 
-/// Returns the keys that a failed member needs. An earlier release has no such records, so any key may be needed.
+/// Returns the keys that a failed member needs. An earlier release has no such records, so any key
+/// may be needed.
 fn recorded_keys(summary: &Summary, member: &NodeId) -> Option<KeySet> {
     match summary.absent.iter().find(|record| record.name == *member) {
         Some(record) => Some(record.keys.clone()),
-        // A later failure has displaced the record, but a full list covers the keys of all failed members.
+        // A later failure has displaced the record, but a full list covers the keys of all failed
+        // members.
         None if summary.absent.len() == MAX_NAMES => {
             Some(summary.absent.iter().flat_map(|record| record.keys.clone()).collect())
         }

@@ -17,14 +17,15 @@ use crate::log::macros::warn;
 
 /// The limit of steps in one rotation.
 ///
-/// Each step brings the rotation closer to its end, or reports the member that blocks it. A full keyring needs three
-/// steps for each key: retire the key, list it as retired, and remove it.
+/// Each step brings the rotation closer to its end, or reports the member that blocks it. A full
+/// keyring needs three steps for each key: retire the key, list it as retired, and remove it.
 const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 
 impl KeyManager<'_> {
     /// Implements [`Keys::rotate`](crate::Keys::rotate).
     pub(super) async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
-        // Only a node with several keys can resume a rotation, and it may have missed that a member was given up.
+        // Only a node with several keys can resume a rotation, and it may have missed that a member
+        // was given up.
         if self.local.state().traffic_keys().len() > 1 {
             self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
         }
@@ -63,8 +64,8 @@ impl KeyManager<'_> {
             return Err(KeysError::Cancelled);
         };
         if ended == Err(KeysError::Unsettled) {
-            // If both callers repeat their rotations at once, these must not block each other again. So each caller
-            // waits for a random part of the delay.
+            // If both callers repeat their rotations at once, these must not block each other
+            // again. So each caller waits for a random part of the delay.
             tokio::time::sleep(self.local.plan.part_of(self.pause)).await;
         }
 
@@ -84,7 +85,8 @@ impl KeyManager<'_> {
         Ok(report)
     }
 
-    /// Runs the steps of a rotation. Returns `None` if the exclusion of a host reaches this node first.
+    /// Runs the steps of a rotation. Returns `None` if the exclusion of a host reaches this node
+    /// first.
     ///
     /// A check between two rounds would be too late, since a request is retried under the join key.
     pub(super) async fn until_exclusion<T>(&self, steps: impl Future<Output = T>) -> Option<T> {
@@ -98,8 +100,8 @@ impl KeyManager<'_> {
 
     /// Makes all members encrypt with the key, and removes the other keys that `removes` accepts.
     ///
-    /// Each round asks every member once. A member without a step lists its keys, so the answers are the next list.
-    /// `listed` is the list from which the caller has chosen the key.
+    /// Each round asks every member once. A member without a step lists its keys, so the answers
+    /// are the next list. `listed` is the list from which the caller has chosen the key.
     pub(super) fn take_steps<'a>(
         &'a self,
         key: SecretKey,
@@ -160,8 +162,8 @@ impl KeyManager<'_> {
                     Step::Ask(step) => requests = step,
                 }
 
-                // A removal waits for the next list if a joiner still encrypts with an old key, or if a
-                // member that has appeared since this list may need the key.
+                // A removal waits for the next list if a joiner still encrypts with an old key, or
+                // if a member that has appeared since this list may need the key.
                 if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
                     if !joiners.use_new_key()
                         || !self.may_remove(Fingerprint::from_bytes(*key), &report).await?
@@ -171,7 +173,8 @@ impl KeyManager<'_> {
                 }
 
                 step = requests.values().next().map_or("list", KeyRequest::name);
-                // These requests come first, so that a joiner has the new key before the others encrypt with it.
+                // These requests come first, so that a joiner has the new key before the others
+                // encrypt with it.
                 let is_activated = self.local.keyring.primary() == name;
                 let for_joiners = joiners.requests(requests.values().next(), is_activated);
                 self.ask(self.unless_restarted(for_joiners, &report)).await.complete(step)?;
@@ -181,7 +184,8 @@ impl KeyManager<'_> {
         })
     }
 
-    /// Removes the old keys of the joiners that have missed a removal. Release 0.1.2 has no history that would do that.
+    /// Removes the old keys of the joiners that have missed a removal. Release 0.1.2 has no history
+    /// that would do that.
     async fn finish(
         &self,
         mut report: KeyReport,
@@ -197,7 +201,8 @@ impl KeyManager<'_> {
         Ok(report)
     }
 
-    /// Begins the grace period of all keys in the report but the new one, and sends that to the members.
+    /// Begins the grace period of all keys in the report but the new one, and sends that to the
+    /// members.
     ///
     /// A member that misses this exchange has several keys, so it starts one itself.
     pub(super) fn begin_grace<'a>(
@@ -211,7 +216,8 @@ impl KeyManager<'_> {
             self.local.absent_members(&[]).await;
 
             let mut has_begun = false;
-            // A list has the most recently used key first, and the records must begin with the oldest.
+            // A list has the most recently used key first, and the records must begin with the
+            // oldest.
             let listed =
                 report.answers.values().flat_map(|answer| answer.result.iter().flatten().rev());
             for old in listed.map(|held| held.fingerprint).filter(|key| *key != new) {

@@ -1,8 +1,9 @@
 //! The steps that no operator starts: rotations on a schedule, and removals after a grace period.
 //!
-//! All members derive from their [history](crate::keys::state::summary) when a step is due. A member takes the step only if no live
-//! member with a lower name is due too. So one member does it, and the next one continues if that member is lost. Two
-//! members that act at once, as in a partition, cut off no member either.
+//! All members derive from their [history](crate::keys::state::summary) when a step is due. A
+//! member takes the step only if no live member with a lower name is due too. So one member does
+//! it, and the next one continues if that member is lost. Two members that act at once, as in a
+//! partition, cut off no member either.
 
 use std::time::Duration;
 
@@ -108,7 +109,8 @@ impl KeyManager<'_> {
                 if self.check_present().is_err() {
                     overdue = None;
                 }
-                // `Ok` may mean that another member takes the step, which then stays due for a while.
+                // `Ok` may mean that another member takes the step, which then stays due for a
+                // while.
                 retry_at = Instant::now() + backoff.next_delay();
             } else {
                 has_met_rival = false;
@@ -136,8 +138,9 @@ impl KeyManager<'_> {
 
     /// Returns whether another member takes the step, or the step is no longer due.
     ///
-    /// Usually the nearest member with a lower name is due too, so it is asked alone. Each further round asks twice as
-    /// many members. So all nodes together send at most two requests for each member.
+    /// Usually the nearest member with a lower name is due too, so it is asked alone. Each further
+    /// round asks twice as many members. So all nodes together send at most two requests for each
+    /// member.
     async fn leaves_step_to_others(&self) -> bool {
         let own = &self.context.own;
         // A member without a schedule may wait for a removal for long, and makes no new key.
@@ -158,14 +161,16 @@ impl KeyManager<'_> {
             count *= 2;
         }
 
-        // This node's wall clock may be wrong, so all members must confirm that the time has passed.
+        // This node's wall clock may be wrong, so all members must confirm that the time has
+        // passed.
         if self.local.state().has_downtime() {
             self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
         }
         !self.is_due()
     }
 
-    /// Takes the due step, unless another member does. An error says why the step is blocked or has failed.
+    /// Takes the due step, unless another member does. An error says why the step is blocked or has
+    /// failed.
     ///
     /// `has_met_rival` stores whether the last attempt has met the rotation of another member.
     async fn take_due_step(&self, has_met_rival: &mut bool) -> Result<(), String> {
@@ -241,7 +246,8 @@ impl KeyManager<'_> {
         blocked
     }
 
-    /// Fails if this node has not reached its cluster yet. It would only add a key that no member has.
+    /// Fails if this node has not reached its cluster yet. It would only add a key that no member
+    /// has.
     fn check_reached(&self, listed: &KeyReport, needs: &Needs) -> Result<(), String> {
         let absent = needs.hosts();
         if self.has_reached_cluster(listed) || absent.is_empty() {
@@ -298,7 +304,8 @@ impl KeyManager<'_> {
         Ok(())
     }
 
-    /// Returns the key that all members should encrypt with, or `None` if this node should take no step.
+    /// Returns the key that all members should encrypt with, or `None` if this node should take no
+    /// step.
     async fn choose_key(
         &self,
         listed: &KeyReport,

@@ -1,4 +1,5 @@
-//! Finds the members that a key change can lock out: failed ones, and those that cannot store their keys.
+//! Finds the members that a key change can lock out: failed ones, and those that cannot store their
+//! keys.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport};
 pub(super) type Statuses = SortedMap<NodeId, Result<Option<Status>, KeyFailure>>;
 
 impl KeyManager<'_> {
-    /// Adds the failed members and the unsaved keyrings to a report. Returns the status of each member that has answered.
+    /// Adds the failed members and the unsaved keyrings to a report. Returns the status of each
+    /// member that has answered.
     pub(super) fn survey<'a>(&'a self, report: &'a mut KeyReport) -> BoxFuture<'a, Statuses> {
         Box::pin(async move {
             let context = self.context;
@@ -50,8 +52,8 @@ impl KeyManager<'_> {
             report.expiring = collect_btree(report.keys().into_keys().filter_map(grace));
             report.still_admit = self.keys_of_given_up(report);
 
-            // Only the histories name the join keys of the other members. If this node has no join key,
-            // none is common to all, so the exchange is skipped.
+            // Only the histories name the join keys of the other members. If this node has no join
+            // key, none is common to all, so the exchange is skipped.
             if !self.local.state().join_keys().is_empty() {
                 let summaries = self.exchange_histories(&asked).await;
                 self.note_join_keys(report, &summaries);
@@ -88,7 +90,8 @@ impl KeyManager<'_> {
         report.has_common_join_key = report.join_keys.values().any(is_common);
     }
 
-    /// Returns the keys of a report that admit given-up members. A member that has returned does not count.
+    /// Returns the keys of a report that admit given-up members. A member that has returned does
+    /// not count.
     fn keys_of_given_up(&self, report: &KeyReport) -> BTreeMap<Fingerprint, Vec<NodeId>> {
         let state = self.local.state();
         let mut keys = BTreeMap::new();

@@ -14,7 +14,8 @@ use crate::config::Encryption;
 /// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well
 /// before the warning.
 pub(crate) const MESSAGES_PER_KEY: u64 = NONCE_WARNING / 2;
-/// The longest time after an activation at which a schedule finishes the rotation of another member.
+/// The longest time after an activation at which a schedule finishes the rotation of another
+/// member.
 const ABANDONED_AFTER: Duration = Duration::from_secs(120);
 /// How early a member without a schedule reports its step as due.
 const UNSCHEDULED_MARGIN: Duration = Duration::from_secs(60);
@@ -73,8 +74,8 @@ impl KeyState {
         self.due_in() <= margin
     }
 
-    /// Returns the time until the schedule makes a new key, finishes an abandoned rotation, or gives merged
-    /// groups one primary key.
+    /// Returns the time until the schedule makes a new key, finishes an abandoned rotation, or
+    /// gives merged groups one primary key.
     pub(crate) fn scheduled_in(&mut self) -> Option<Duration> {
         let schedule = self.schedule?;
         let usage = self.usage();
@@ -94,7 +95,8 @@ impl KeyState {
         Some(by_age.min(schedule.catch_up_delay().saturating_sub(behind_for)))
     }
 
-    /// Returns whether other members have replaced the primary key. Keys that were installed by hand do not count.
+    /// Returns whether other members have replaced the primary key. Keys that were installed by
+    /// hand do not count.
     fn is_behind(&self) -> bool {
         let is_replaced = |key| self.grace_left(&key).is_some();
         let is_used_instead = |other: &KeyInfo| {
@@ -169,7 +171,8 @@ impl KeyState {
         self.exclusions.notify_waiters();
     }
 
-    /// Records the new key of a cancelled rotation as removed. This node installs it last, so the keyring may lack it.
+    /// Records the new key of a cancelled rotation as removed. This node installs it last, so the
+    /// keyring may lack it.
     pub(crate) fn note_cancelled(&mut self, key: Fingerprint) {
         self.history.advance(key, Fate::Removed, Duration::ZERO);
         self.has_unsaved_history = true;

@@ -1,10 +1,11 @@
 //! The keys that given-up members may have.
 //!
-//! Such a key admits its member until the key is removed. So no rotation ends with it, and reports name it.
+//! Such a key admits its member until the key is removed. So no rotation ends with it, and reports
+//! name it.
 //!
-//! These facts are part of a [summary](super::summary), so they outlast restarts, and reach members that have missed the
-//! command. A line has the word `given-up`, the member's name as
-//! hexadecimal bytes, and the fingerprints of the keys.
+//! These facts are part of a [summary](super::summary), so they outlast restarts, and reach members
+//! that have missed the command. A line has the word `given-up`, the member's name as hexadecimal
+//! bytes, and the fingerprints of the keys.
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::sorted::{SortedMap, SortedSet};
@@ -16,7 +17,8 @@ const FIRST_WORD: &str = "given-up";
 /// The maximum number of given-up members whose keys are recorded.
 const MAX_NAMES: usize = 256;
 
-/// For each given-up member, the keys that existed at the time of the command, and that this node has.
+/// For each given-up member, the keys that existed at the time of the command, and that this node
+/// has.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct GivenUp(SortedMap<NodeId, SortedSet<Fingerprint>>);
 

@@ -1,8 +1,9 @@
-//! The facts about keys on which all members converge: removals, grace periods, and the use of the primary key.
+//! The facts about keys on which all members converge: removals, grace periods, and the use of the
+//! primary key.
 //!
-//! A key's [`Fate`] only advances, except that a command can use the key again. That begins a new *generation* of its
-//! record. The record with the higher generation wins, and then the later fate. So a member with an outdated history undoes
-//! neither a removal nor a new installation.
+//! A key's [`Fate`] only advances, except that a command can use the key again. That begins a new
+//! *generation* of its record. The record with the higher generation wins, and then the later fate.
+//! So a member with an outdated history undoes neither a removal nor a new installation.
 //!
 //! Times are stored and sent as durations, so the members' clocks need not agree. Only the
 //! *downtime* before a start comes from the wall clock, which may be wrong. So it stays apart from
@@ -183,7 +184,8 @@ impl History {
         all
     }
 
-    /// Updates and returns the use of the primary key. Its age omits the [downtime](Self::downtime).
+    /// Updates and returns the use of the primary key. Its age omits the
+    /// [downtime](Self::downtime).
     ///
     /// Each of this node's messages counts once for each live member. So the mean of all members'
     /// counts is the cluster's.

@@ -68,7 +68,8 @@ impl KeyState {
         Ok(())
     }
 
-    /// Warns of a join key that the cluster has removed as an ordinary key, perhaps as an exposed one.
+    /// Warns of a join key that the cluster has removed as an ordinary key, perhaps as an exposed
+    /// one.
     pub(super) fn warn_if_removed(&self, key: &Fingerprint) {
         if self.is_join_key(key) && self.history.is_removed(key) {
             warn!(%key, "the cluster has removed this key earlier, but as a join key it admits \

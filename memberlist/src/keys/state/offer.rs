@@ -1,4 +1,5 @@
-//! The content of an [offer](crate::keys::exchange::offer), and the rules for its keys. `docs/WIRE.md` has the format.
+//! The content of an [offer](crate::keys::exchange::offer), and the rules for its keys.
+//! `docs/WIRE.md` has the format.
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::sorted::sort_by_key;
@@ -66,7 +67,8 @@ impl KeyState {
 
     /// Returns the keys for a peer that has used the key `under`, the oldest first.
     ///
-    /// A peer that `joins` also gets the other key of a running rotation, whose requests do not reach the peer yet.
+    /// A peer that `joins` also gets the other key of a running rotation, whose requests do not
+    /// reach the peer yet.
     pub(crate) fn keys_to_offer(&self, under: Fingerprint, joins: bool) -> Vec<SecretKey> {
         let gets_primary = self.newer_primary(under).is_some();
         // A peer that may not have the primary key gets no other key either.
@@ -91,7 +93,8 @@ impl KeyState {
         offered.iter().filter_map(|held| self.secret(held.fingerprint)).collect()
     }
 
-    /// Returns the keys that this node accepts from an offer that has arrived under the key `under`.
+    /// Returns the keys that this node accepts from an offer that has arrived under the key
+    /// `under`.
     pub(crate) fn acceptable_keys(&self, offer: &Offer, under: Fingerprint) -> Vec<SecretKey> {
         if !self.is_trusted(under) {
             return Vec::new();
@@ -106,7 +109,8 @@ impl KeyState {
         offer.keys.iter().filter(|key| is_acceptable(key.fingerprint())).cloned().collect()
     }
 
-    /// Returns whether this node encrypts with the sender's primary key, or would switch to it after a mismatch.
+    /// Returns whether this node encrypts with the sender's primary key, or would switch to it
+    /// after a mismatch.
     pub(crate) fn catches_up(&self, offer: &Offer) -> bool {
         let Some(usage) = offer.summary.usage else { return false };
         usage.key == self.keyring.primary() || self.succeeds_primary(usage.key)
@@ -114,8 +118,9 @@ impl KeyState {
 
     /// Installs the keys of an offer whose history is merged already.
     ///
-    /// A node that `joins`, or that encrypts with a join key, also activates the sender's primary key. The members can
-    /// decrypt the messages of such a node, so no mismatch would make it switch.
+    /// A node that `joins`, or that encrypts with a join key, also activates the sender's primary
+    /// key. The members can decrypt the messages of such a node, so no mismatch would make it
+    /// switch.
     pub(crate) fn take_offer(
         &mut self,
         offer: &Offer,

@@ -1,10 +1,11 @@
 //! The keys that this node may send to members that have missed a rotation.
 //!
-//! A key that arrived over the network was encrypted with an older key. So this node may send it again under such a key.
-//! A key that an operator installed by hand is never sent, because the older keys may be exposed.
+//! A key that arrived over the network was encrypted with an older key. So this node may send it
+//! again under such a key. A key that an operator installed by hand is never sent, because the
+//! older keys may be exposed.
 //!
-//! A file beside the keyring file keeps these facts across restarts. Each line has the fingerprint of a sent key, and
-//! those of the older keys. Without the file, this node sends no key.
+//! A file beside the keyring file keeps these facts across restarts. Each line has the fingerprint
+//! of a sent key, and those of the older keys. Without the file, this node sends no key.
 
 use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_security::{Fingerprint, KeyInfo};
@@ -58,7 +59,8 @@ impl Successors {
         Self { older: text.lines().filter_map(entry).collect() }
     }
 
-    /// Returns the text of the file. After a complete rotation, no key has an older one, and the text is empty.
+    /// Returns the text of the file. After a complete rotation, no key has an older one, and the
+    /// text is empty.
     pub(crate) fn render(&self) -> String {
         let mut text = String::new();
         for (key, older) in self.older.iter().filter(|(_, older)| !older.is_empty()) {

@@ -1,4 +1,5 @@
-//! The text in which a node stores its [history](super::history), and sends it to members. `docs/WIRE.md` has the format.
+//! The text in which a node stores its [history](super::history), and sends it to members.
+//! `docs/WIRE.md` has the format.
 
 use std::fmt;
 use std::net::SocketAddr;

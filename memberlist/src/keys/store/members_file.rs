@@ -1,7 +1,7 @@
 //! Decides what to write to `KEYRING.members`.
 //!
-//! A later line about a member replaces an earlier one, in all releases. So a change appends only its own lines. The file
-//! is rewritten when more lines were appended than it has members.
+//! A later line about a member replaces an earlier one, in all releases. So a change appends only
+//! its own lines. The file is rewritten when more lines were appended than it has members.
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::sorted::SortedMap;
@@ -14,7 +14,8 @@ pub(crate) type Lines = SortedMap<NodeId, String>;
 #[derive(Default)]
 pub(crate) struct MembersFile {
     lines: Lines,
-    /// The number of lines since the last rewrite. `None` if the file may end within a line, or lacks a change.
+    /// The number of lines since the last rewrite. `None` if the file may end within a line, or
+    /// lacks a change.
     appended: Option<usize>,
 }
 
@@ -40,7 +41,8 @@ impl MembersFile {
         changes
     }
 
-    /// Saves the result of [`update`](Self::update). Both functions return whether they have succeeded.
+    /// Saves the result of [`update`](Self::update). Both functions return whether they have
+    /// succeeded.
     pub(super) fn save(
         &mut self,
         changes: &str,

@@ -92,8 +92,8 @@ impl Store {
                 return Ok(());
             }
 
-            // The last writer writes the latest keys. The lock is held until the file is written, even
-            // if the caller stops waiting.
+            // The last writer writes the latest keys. The lock is held until the file is written,
+            // even if the caller stops waiting.
             let turn = Arc::clone(&self.writing).lock_owned().await;
             let history = lock(state).take_unsaved_history();
             let state = Arc::clone(state);
@@ -104,8 +104,8 @@ impl Store {
                 // The history comes first, so that a crash in between does not lose the record of a
                 // removal.
                 if let Some((mut history, successors)) = history {
-                    // The stored durations omit the downtime. So `saved_at` moves back by that time,
-                    // and the next run counts it as downtime again.
+                    // The stored durations omit the downtime. So `saved_at` moves back by that
+                    // time, and the next run counts it as downtime again.
                     let downtime = std::mem::take(&mut history.downtime);
                     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
                     history.saved_at = Some(now.saturating_sub(downtime).as_secs());

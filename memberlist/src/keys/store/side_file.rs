@@ -1,7 +1,7 @@
 //! The text files beside the keyring file, such as `KEYRING.members`.
 //!
-//! They stand beside the target of a symbolic link, since the link may be lost with a container. Earlier releases wrote
-//! them beside the link, so that place is read too.
+//! They stand beside the target of a symbolic link, since the link may be lost with a container.
+//! Earlier releases wrote them beside the link, so that place is read too.
 
 use std::io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
 use std::io::Write;
@@ -18,7 +18,8 @@ use crate::log::macros::{debug, warn};
 pub(crate) const MOUNTED: &str =
     "it is mounted as a single file, and so cannot be replaced; mount its directory instead";
 
-/// Returns whether a file is a mount point itself, as with `docker -v FILE:FILE`. Only Linux shows that.
+/// Returns whether a file is a mount point itself, as with `docker -v FILE:FILE`. Only Linux shows
+/// that.
 pub(crate) fn is_mounted(file: &Path) -> bool {
     let Ok(file) = file.canonicalize() else { return false };
     let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return false };
@@ -71,7 +72,8 @@ impl SideFile {
         String::new()
     }
 
-    /// Replaces the file, or removes it if the text is empty. Logs an error, since the keys work without the file.
+    /// Replaces the file, or removes it if the text is empty. Logs an error, since the keys work
+    /// without the file.
     ///
     /// Returns whether it has succeeded.
     pub(super) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) -> bool {

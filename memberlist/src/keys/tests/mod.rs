@@ -83,7 +83,8 @@ async fn pass(
     recorded
 }
 
-/// Returns the two ends of a stream, and a future that connects them and returns the bytes of each end.
+/// Returns the two ends of a stream, and a future that connects them and returns the bytes of each
+/// end.
 fn tap() -> (DuplexStream, DuplexStream, impl Future<Output = [Vec<u8>; 2]>) {
     let (near, tap_near) = duplex(1 << 16);
     let (tap_far, far) = duplex(1 << 16);

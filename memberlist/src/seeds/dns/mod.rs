@@ -1,15 +1,16 @@
 //! Resolves host names of seeds by DNS (cargo feature `dns`).
 //!
-//! The system's hosts file comes first, as for other programs. Other names are queried for IPv4 and IPv6
-//! addresses. A name that begins with `dnssrv+` or an underscore, such as `_memberlist._udp.example.com`, is queried for
-//! SRV records (RFC 2782). A truncated answer is fetched again over TCP, so a name may have hundreds of
-//! addresses.
+//! The system's hosts file comes first, as for other programs. Other names are queried for IPv4 and
+//! IPv6 addresses. A name that begins with `dnssrv+` or an underscore, such as
+//! `_memberlist._udp.example.com`, is queried for SRV records (RFC 2782). A truncated answer is
+//! fetched again over TCP, so a name may have hundreds of addresses.
 //!
-//! The system may know more names than its name servers, for example by mDNS or through a VPN on macOS. So its resolver
-//! is the last resort, unless the settings name the servers.
+//! The system may know more names than its name servers, for example by mDNS or through a VPN on
+//! macOS. So its resolver is the last resort, unless the settings name the servers.
 //!
-//! Nothing is cached. A node that searches for its cluster needs the current records, so each lookup reads
-//! the system's files and the records again. Go memberlist queries over TCP first, and for addresses only.
+//! Nothing is cached. A node that searches for its cluster needs the current records, so each
+//! lookup reads the system's files and the records again. Go memberlist queries over TCP first, and
+//! for addresses only.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -34,8 +35,8 @@ pub(crate) mod settings;
 
 /// The shortest time for which a lookup waits for further answers after the first address.
 ///
-/// If the first address took longer than this, the lookup waits for as long as the first address took. So a name server
-/// that drops AAAA queries usually delays a join by only half a second.
+/// If the first address took longer than this, the lookup waits for as long as the first address
+/// took. So a name server that drops AAAA queries usually delays a join by only half a second.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Resolves host names and services.
@@ -80,7 +81,8 @@ impl Lookup {
 
     /// Returns the addresses of several hosts.
     ///
-    /// The result has all addresses that are known when the lookup ends, even if some queries have no answer.
+    /// The result has all addresses that are known when the lookup ends, even if some queries have
+    /// no answer.
     ///
     /// # Errors
     /// Returns a string with the reason if there are none.
@@ -149,7 +151,8 @@ struct Sources {
     servers: Result<Servers, String>,
 }
 
-/// Parses a host name. The resolver's own parser rejects an underscore within a label, which Consul and Docker allow.
+/// Parses a host name. The resolver's own parser rejects an underscore within a label, which Consul
+/// and Docker allow.
 fn parse_name(host: &str) -> Result<Name, String> {
     Name::from_str_relaxed(host).map_err(|error| error.to_string())
 }
@@ -177,8 +180,8 @@ impl Answers {
         self.found.extend(ips.into_iter().map(addr));
     }
 
-    /// Queries the IPv4 and IPv6 addresses of all targets at the same time, so that a silent server delays no
-    /// other answer. Returns whether all queries were answered in time.
+    /// Queries the IPv4 and IPv6 addresses of all targets at the same time, so that a silent server
+    /// delays no other answer. Returns whether all queries were answered in time.
     async fn query(
         &mut self,
         by_version: &[Resolvers],

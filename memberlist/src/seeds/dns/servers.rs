@@ -1,7 +1,8 @@
 //! Queries name servers in their order, as the system's resolver does.
 //!
-//! A later server is often a public fallback that does not know internal names. So it gets a query only if the servers
-//! before it fail or are slow. The answer that a name does not exist is no failure.
+//! A later server is often a public fallback that does not know internal names. So it gets a query
+//! only if the servers before it fail or are slow. The answer that a name does not exist is no
+//! failure.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -45,7 +46,8 @@ impl Servers {
         options.use_hosts_file = ResolveHosts::Never;
         options.try_tcp_on_error = true;
         options.edns0 = true;
-        // With two attempts, the resolver sends up to three queries. They must fit into the time limit of the lookup.
+        // With two attempts, the resolver sends up to three queries. They must fit into the time
+        // limit of the lookup.
         options.timeout = (timeout / 4).max(Duration::from_millis(1));
         options.attempts = 2;
         Ok(Self { config, options, timeout })
@@ -64,7 +66,8 @@ impl Servers {
         };
         let each: Vec<_> =
             self.config.name_servers().iter().map(build).collect::<Result<_, _>>()?;
-        // A dead server delays each lookup by this time: 1 s with two servers and the default time limit.
+        // A dead server delays each lookup by this time: 1 s with two servers and the default time
+        // limit.
         let max_silence = self.timeout / 5 / u32::try_from(each.len().max(2)).unwrap_or(2);
         Ok(Resolvers { each, max_silence })
     }
@@ -99,7 +102,8 @@ impl Resolvers {
         let mut failure = None;
         let mut denial = None;
         loop {
-            // After a denial, only a slower server that comes earlier in the order can still know the name.
+            // After a denial, only a slower server that comes earlier in the order can still know
+            // the name.
             if denial.is_none() {
                 running.extend(waiting.next().map(&query));
             }

@@ -8,33 +8,35 @@ use std::time::Duration;
 /// A node tries three sources:
 ///
 /// 1. It looks for the name in `/etc/hosts`.
-/// 2. It queries the name servers of `/etc/resolv.conf` in their order. The next server gets the query only if a server
-///    reports an error or stays silent. If a server answers that the name does not exist, the later servers get no query.
-///    If a later server gives that answer, the node still waits for the earlier ones. So a public fallback server cannot
-///    hide an internal name.
-/// 3. If this gave no address, it asks the system's resolver, which may have more names, for example through mDNS or a VPN.
+/// 2. It queries the name servers of `/etc/resolv.conf` in their order. The next server gets the
+///    query only if a server reports an error or stays silent. If a server answers that the name
+///    does not exist, the later servers get no query. If a later server gives that answer, the node
+///    still waits for the earlier ones. So a public fallback server cannot hide an internal name.
+/// 3. If this gave no address, it asks the system's resolver, which may have more names, for
+///    example through mDNS or a VPN.
 ///
-/// The node reads both files again for each lookup, so changes apply at once. If you set [`servers`](Self::servers),
-/// these servers replace those of step 2, and step 3 is omitted.
+/// The node reads both files again for each lookup, so changes apply at once. If you set
+/// [`servers`](Self::servers), these servers replace those of step 2, and step 3 is omitted.
 ///
-/// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. So once the node has an
-/// address, it waits only 500 ms for the other answers, or as long as the first answer took if that is longer.
+/// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. So
+/// once the node has an address, it waits only 500 ms for the other answers, or as long as the
+/// first answer took if that is longer.
 ///
-/// Each SRV record names a target host and a port. The node contacts the targets with the lowest priority value, and
-/// the others only if none of these answers. Among targets of one priority, a higher weight tends to come first. The
-/// target `.` means that the service is not offered.
+/// Each SRV record names a target host and a port. The node contacts the targets with the lowest
+/// priority value, and the others only if none of these answers. Among targets of one priority, a
+/// higher weight tends to come first. The target `.` means that the service is not offered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Dns {
     /// The name servers to query, over UDP and TCP. Default: those of the system.
     ///
-    /// A server gets a query only if the ones before it fail or are slow. With the default, the system's resolver is
-    /// asked if these servers return no address for a seed.
+    /// A server gets a query only if the ones before it fail or are slow. With the default, the
+    /// system's resolver is asked if these servers return no address for a seed.
     pub servers: Vec<SocketAddr>,
     /// The time limit of one lookup. Default: 10 s.
     ///
-    /// A service needs several lookups: one for its SRV records, then one for the targets of each priority. A call of
-    /// the system's resolver is a further lookup.
+    /// A service needs several lookups: one for its SRV records, then one for the targets of each
+    /// priority. A call of the system's resolver is a further lookup.
     pub timeout: Duration,
 }
 

@@ -30,7 +30,8 @@ impl Channel {
         if is_fresh { self.opened_with() } else { None }
     }
 
-    /// Reads a short message while the request is unanswered, without reserving the request's memory again.
+    /// Reads a short message while the request is unanswered, without reserving the request's
+    /// memory again.
     pub(crate) async fn receive_aside(&mut self) -> Result<StreamItem, ChannelError> {
         let counted = std::mem::take(&mut self.received);
         // Reading overwrites `excess`, which must still refer to the request.

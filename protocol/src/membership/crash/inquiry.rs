@@ -18,8 +18,8 @@ const WANTED: usize = 2;
 const ASK_AGAIN: Duration = Duration::from_millis(150);
 /// How long an inquiry waits for witnesses after its window. Then a suspicion decides.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of repeated connection attempts at the start. A process closes its sockets one after the other, so its
-/// port may be open for a moment longer than the idle stream.
+/// The number of repeated connection attempts at the start. A process closes its sockets one after
+/// the other, so its port may be open for a moment longer than the idle stream.
 const REPEATED_DIALS: u32 = 5;
 const DIAL_SPACING: Duration = Duration::from_millis(10);
 
@@ -92,7 +92,8 @@ impl Membership {
         }
     }
 
-    /// Ends an inquiry without a death, because the member has answered or ordinary probes must decide.
+    /// Ends an inquiry without a death, because the member has answered or ordinary probes must
+    /// decide.
     pub(super) fn end_inquiry(&mut self, name: &str) {
         if self.crash.inquiries.remove(name).is_some() {
             self.stats.crash_inquiries_ended += 1;
@@ -119,7 +120,8 @@ impl Membership {
                 self.timers.arm(next, Timer::Inquiry(name.clone()));
             }
             (Stage::Last(_), DialResult::Refused) => self.declare_crashed(name, now),
-            // The process may have started again while packets are lost, so the attempt is repeated.
+            // The process may have started again while packets are lost, so the attempt is
+            // repeated.
             (Stage::Last(end), DialResult::Unclear) => {
                 inquiry.stage = Stage::Window(end);
                 self.timers.arm(now + ASK_AGAIN, Timer::Inquiry(name.clone()));
@@ -129,8 +131,8 @@ impl Membership {
         }
     }
 
-    /// Counts the witnesses, and asks further ones if there are too few. After the window, enough witnesses lead to the
-    /// last connection attempt.
+    /// Counts the witnesses, and asks further ones if there are too few. After the window, enough
+    /// witnesses lead to the last connection attempt.
     fn count_witnesses(&mut self, name: &NodeId, end: Instant, now: Instant) {
         let wanted = self.wanted_witnesses(name);
         let Some(inquiry) = self.crash.inquiries.get_mut(name) else { return };
@@ -159,11 +161,12 @@ impl Membership {
         }
     }
 
-    /// Returns the number of witnesses that an inquiry needs: two, or fewer if the cluster has not so many.
+    /// Returns the number of witnesses that an inquiry needs: two, or fewer if the cluster has not
+    /// so many.
     ///
-    /// Members that have refused a connection of this node, too, cannot be expected to answer. But one witness is
-    /// always needed if there is another member. Otherwise a node that has lost its own network could declare all
-    /// members dead.
+    /// Members that have refused a connection of this node, too, cannot be expected to answer. But
+    /// one witness is always needed if there is another member. Otherwise a node that has lost its
+    /// own network could declare all members dead.
     fn wanted_witnesses(&self, name: &NodeId) -> usize {
         let others = self.members.iter().filter(|record| {
             let is_third = record.id != *self.local.id() && record.id != *name;
@@ -178,7 +181,8 @@ impl Membership {
         answering.take(WANTED).count().max(least)
     }
 
-    /// Asks random members to check this member too. Requests and reports can be lost, so a member may be asked again.
+    /// Asks random members to check this member too. Requests and reports can be lost, so a member
+    /// may be asked again.
     fn ask_witnesses(&mut self, name: &NodeId) {
         let Some(inquiry) = self.crash.inquiries.get(name) else { return };
         let incarnation = inquiry.incarnation;

@@ -1,23 +1,25 @@
 //! Crash detection through closed streams. A crash is known to all members in about half a second.
 //!
-//! When a process exits, its kernel closes its sockets. So each member keeps an idle stream to the next members of a
-//! ring (see `watch`). A stream that the kernel closes is only a hint, since a proxy or a restart closes streams too.
-//! The member then starts an inquiry (see `inquiry`), and other members help as witnesses (see `witness`). They declare
-//! the member dead only if all of this holds:
+//! When a process exits, its kernel closes its sockets. So each member keeps an idle stream to the
+//! next members of a ring (see `watch`). A stream that the kernel closes is only a hint, since a
+//! proxy or a restart closes streams too. The member then starts an inquiry (see `inquiry`), and
+//! other members help as witnesses (see `witness`). They declare the member dead only if all of
+//! this holds:
 //!
-//! - The stream was closed, without a goodbye and not reset. Firewalls reset streams of live members.
-//! - The member's port refuses connections, at the start and at the end of the inquiry, from this node and from two
-//!   witnesses.
+//! - The stream was closed, without a goodbye and not reset. Firewalls reset streams of live
+//!   members.
+//! - The member's port refuses connections, at the start and at the end of the inquiry, from this
+//!   node and from two witnesses.
 //! - The member answers none of their pings within [`crash_window`](crate::Config::crash_window).
 //!
-//! If only the witnesses are missing, the member becomes suspect. In all other cases, ordinary probes decide.
-//! A live member whose stream has closed also reports at once that it is
-//! alive. This report passes firewalls that let nothing in.
+//! If only the witnesses are missing, the member becomes suspect. In all other cases, ordinary
+//! probes decide. A live member whose stream has closed also reports at once that it is alive. This
+//! report passes firewalls that let nothing in.
 //!
 //! Only members with [`Capability::ShowsCrashes`] take part. The others receive an ordinary death.
 //!
-//! [`CrashDetection`] owns the idle streams, the inquiries and their connection attempts. Invariant: a member has at most
-//! one inquiry, and only a closed stream starts one.
+//! [`CrashDetection`] owns the idle streams, the inquiries and their connection attempts.
+//! Invariant: a member has at most one inquiry, and only a closed stream starts one.
 
 mod inquiry;
 mod returned;
@@ -41,7 +43,8 @@ use crate::node::{Node, NodeId, Peer};
 use crate::sorted::SortedMap;
 use crate::wire::Dialect;
 
-/// The time limit for a connection attempt. On a network of milliseconds, a refusal arrives much sooner.
+/// The time limit for a connection attempt. On a network of milliseconds, a refusal arrives much
+/// sooner.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a life sign is sent or requested. Packets can be lost.
 const LIFE_SIGNS: u32 = 5;
@@ -115,7 +118,8 @@ impl Membership {
         self.shows_crashes() && !self.local.has_left()
     }
 
-    /// Handles the result of a stream that crash detection has requested. Returns whether it was such a stream.
+    /// Handles the result of a stream that crash detection has requested. Returns whether it was
+    /// such a stream.
     pub(crate) fn take_crash_response(
         &mut self,
         id: OperationId,
@@ -186,8 +190,8 @@ impl Membership {
         self.send_later(Outgoing::CrashCheck { to, step, member, incarnation });
     }
 
-    /// Pings a member several times, with one sequence number. An answer ends the inquiry, or corrects the report to
-    /// `asker`.
+    /// Pings a member several times, with one sequence number. An answer ends the inquiry, or
+    /// corrects the report to `asker`.
     fn request_life_sign(&mut self, member: Peer, asker: Option<(Peer, u32)>, now: Instant) {
         let purpose = Purpose::LifeSign { asker, left: LIFE_SIGNS - 1 };
         let expiry = now + LIFE_SIGN_SPACING * (LIFE_SIGNS - 1) + DIAL_TIMEOUT;

@@ -1,8 +1,8 @@
 //! The return of a crashed process that starts again at its address and joins nobody.
 //!
-//! Before its death is known, other members ping such a process, and it then requests their state (see `rediscover`). A
-//! crash is known so soon that these pings would not come. So the member that has declared the death continues to ping
-//! the process for a while.
+//! Before its death is known, other members ping such a process, and it then requests their state
+//! (see `rediscover`). A crash is known so soon that these pings would not come. So the member that
+//! has declared the death continues to ping the process for a while.
 
 use std::time::{Duration, Instant};
 

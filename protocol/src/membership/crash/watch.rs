@@ -1,10 +1,12 @@
 //! Which members a node watches, and the idle streams to them.
 //!
-//! The names of all members form a ring, in the order of their hashes. A node keeps a stream to each of the next three
-//! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. It
-//! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened. With a
-//! mesh, it also waits for the first partners, because the connections of the join are released then. The third stream
-//! then goes to the next member on the mesh's second ring that has no stream yet. In most cases, that member is a partner.
+//! The names of all members form a ring, in the order of their hashes. A node keeps a stream to
+//! each of the next three members, so three others keep one to it, and six members see each crash.
+//! The ring is computed 400 ms after a change. It waits while the number of members changes
+//! quickly, as in a join burst, so that few unneeded streams are opened. With a mesh, it also waits
+//! for the first partners, because the connections of the join are released then. The third stream
+//! then goes to the next member on the mesh's second ring that has no stream yet. In most cases,
+//! that member is a partner.
 //!
 //! Until the streams to a new member are open, only probes find its crash.
 
@@ -30,7 +32,8 @@ const MAX_BURST: Duration = Duration::from_secs(30);
 /// The backoff after a stream has ended. It doubles with each further stream that ends early.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF: Doubling = Doubling(8);
-/// A stream that ends sooner has ended early. Proxies close idle streams later, and the backoff must not grow for these.
+/// A stream that ends sooner has ended early. Proxies close idle streams later, and the backoff
+/// must not grow for these.
 const STABLE: Duration = Duration::from_secs(5);
 
 /// The idle stream to one member.
@@ -117,7 +120,8 @@ impl CrashDetection {
         }
     }
 
-    /// Starts the backoff after the end of an idle stream. Returns its member, if the request was for such a stream.
+    /// Starts the backoff after the end of an idle stream. Returns its member, if the request was
+    /// for such a stream.
     fn end_watch(&mut self, id: OperationId, has_begun: bool, now: Instant) -> Option<NodeId> {
         let (name, watch) = self.watches.iter_mut().find(|(_, watch)| watch.stream == Some(id))?;
         let ended_early = !has_begun || now.saturating_duration_since(watch.since) < STABLE;
@@ -174,8 +178,8 @@ impl Membership {
         }
     }
 
-    /// Handles the end of an idle stream that this node had opened. `end` is `None` if the stream never began. Returns
-    /// whether the request was for such a stream.
+    /// Handles the end of an idle stream that this node had opened. `end` is `None` if the stream
+    /// never began. Returns whether the request was for such a stream.
     pub(super) fn take_watch_end(
         &mut self,
         id: OperationId,

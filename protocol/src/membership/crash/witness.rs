@@ -75,8 +75,8 @@ impl Membership {
         self.dial(member, check.incarnation, Some(asker));
     }
 
-    /// Reports the result of a check. After a refused connection, the member gets time to answer pings. An answer
-    /// corrects the report.
+    /// Reports the result of a check. After a refused connection, the member gets time to answer
+    /// pings. An answer corrects the report.
     pub(super) fn testify(
         &mut self,
         member: &Peer,

@@ -1,30 +1,36 @@
-//! Eager gossip: new updates are sent at once, and each member whose table changes forwards them at once.
+//! Eager gossip: new updates are sent at once, and each member whose table changes forwards them at
+//! once.
 //!
-//! An eager round sends all new updates to `gossip_nodes` live members. Rounds follow each other every
-//! `eager_gossip_spacing` while there are new updates. An update stops being new after `e` transmissions. Gossip ticks
-//! make the other transmissions, which repair losses.
+//! An eager round sends all new updates to `gossip_nodes` live members. Rounds follow each other
+//! every `eager_gossip_spacing` while there are new updates. An update stops being new after `e`
+//! transmissions. Gossip ticks make the other transmissions, which repair losses.
 //!
-//! Let `l` be the retransmit limit. Then `e` is three quarters of `l`, or `l` itself if `l` is enough to reach every
-//! member. Let `r` be the bytes per second of full gossip ticks. A node keeps two limits:
+//! Let `l` be the retransmit limit. Then `e` is three quarters of `l`, or `l` itself if `l` is
+//! enough to reach every member. Let `r` be the bytes per second of full gossip ticks. A node keeps
+//! two limits:
 //!
 //! ```text
 //! transmissions of an update   ≤ l
 //! bytes of eager rounds in t   ≤ r · t / 5 + 2 rounds in full packets + 1 packet
 //! ```
 //!
-//! Eager rounds and ticks share a counter, which keeps the first limit. A token bucket keeps the second one. No member
-//! can keep an update in circulation, since only a node whose table has changed forwards the update.
+//! Eager rounds and ticks share a counter, which keeps the first limit. A token bucket keeps the
+//! second one. No member can keep an update in circulation, since only a node whose table has
+//! changed forwards the update.
 //!
-//! Suspicions wait for the gossip tick at every node, unless they are witnessed (see `probe`). A death waits for the tick
-//! of the node that declares it. Refutations do not wait, and overtake both. That matters in two cases:
+//! Suspicions wait for the gossip tick at every node, unless they are witnessed (see `probe`). A
+//! death waits for the tick of the node that declares it. Refutations do not wait, and overtake
+//! both. That matters in two cases:
 //!
 //! - A slow member that is awake for a moment receives the refutation together with the suspicion.
-//! - A suspecting member that was itself cut off may receive the refutation before it has sent its suspicion.
+//! - A suspecting member that was itself cut off may receive the refutation before it has sent its
+//!   suspicion.
 //!
-//! So failures are detected as fast as without eager gossip, and false suspicions do not spread further.
+//! So failures are detected as fast as without eager gossip, and false suspicions do not spread
+//! further.
 //!
-//! A given member misses an update with a probability of about exp(−`e`). With 1,000 members, `e` is 12. Then one of
-//! 160 updates misses a single member, and the next tick repairs this.
+//! A given member misses an update with a probability of about exp(−`e`). With 1,000 members, `e`
+//! is 12. Then one of 160 updates misses a single member, and the next tick repairs this.
 //!
 //! Ticks also come later than eager rounds, so they reach members that were briefly unreachable.
 
@@ -51,7 +57,8 @@ pub(crate) struct Eager {
     bucket: Bucket,
 }
 
-/// A token bucket with one token per byte. It may go below zero by one packet. The next round then waits.
+/// A token bucket with one token per byte. It may go below zero by one packet. The next round then
+/// waits.
 #[derive(Debug)]
 struct Bucket {
     tokens: i64,
@@ -107,10 +114,11 @@ impl Eager {
     }
 }
 
-/// Returns after how many transmissions an item no longer takes part in eager rounds. Gossip ticks make the rest.
+/// Returns after how many transmissions an item no longer takes part in eager rounds. Gossip ticks
+/// make the rest.
 ///
-/// If `limit` is enough to reach every member, eager rounds may make all transmissions. Otherwise they would skip some
-/// members.
+/// If `limit` is enough to reach every member, eager rounds may make all transmissions. Otherwise
+/// they would skip some members.
 fn eager_limit(limit: u32, others: u32) -> u32 {
     if limit >= others { limit } else { limit - limit / 4 }
 }
@@ -149,7 +157,8 @@ impl Membership {
         }
     }
 
-    /// Returns after how many transmissions an update, and a user broadcast, no longer take part in eager rounds.
+    /// Returns after how many transmissions an update, and a user broadcast, no longer take part in
+    /// eager rounds.
     pub(super) fn fresh_below(&self) -> (u32, u32) {
         let n = self.members.len();
         let updates = scale::update_limit(self.config.retransmit_mult, n);
@@ -193,8 +202,8 @@ impl Membership {
 
         self.gossip.eager.last_round = Some(now);
         if reaches_alive {
-            // Transmissions to suspects do not count. After a round to suspects only, another round would send the same
-            // updates again, without end.
+            // Transmissions to suspects do not count. After a round to suspects only, another round
+            // would send the same updates again, without end.
             self.arm_eager(now);
         }
     }

@@ -7,8 +7,8 @@ use crate::wire::Dialect;
 
 /// One message, in each wire format in which it is sent.
 ///
-/// Most messages are stored as bytes. An announcement is stored as a reference to the member's record, which saves
-/// memory. It is encoded when it is sent.
+/// Most messages are stored as bytes. An announcement is stored as a reference to the member's
+/// record, which saves memory. It is encoded when it is sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(hidden)]
 pub struct Encoded(Content);
@@ -41,8 +41,8 @@ impl Encoded {
 
     /// Creates a message in both wire formats.
     ///
-    /// The first `native_len` bytes are the native encoding, and the rest the one in Go's format. Either part may be
-    /// empty.
+    /// The first `native_len` bytes are the native encoding, and the rest the one in Go's format.
+    /// Either part may be empty.
     ///
     /// # Panics
     /// Panics if `native_len` exceeds the number of bytes, or if there are more than 4 GiB.
@@ -51,8 +51,8 @@ impl Encoded {
         Self(Content::Bytes { bytes: bytes.into(), native_len: native_len as u32 })
     }
 
-    /// Creates an announcement. `lens` has its lengths in the native format and in Go's format. A length of 0 means
-    /// that the announcement is not sent in that format.
+    /// Creates an announcement. `lens` has its lengths in the native format and in Go's format. A
+    /// length of 0 means that the announcement is not sent in that format.
     pub(crate) fn alive(node: Arc<Node>, incarnation: u32, lens: [u16; 2]) -> Self {
         Self(Content::Alive { node, incarnation, lens })
     }

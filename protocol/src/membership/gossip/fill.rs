@@ -1,13 +1,16 @@
 //! Which updates a packet carries (Go `getBroadcasts`).
 //!
-//! Pings, acks, indirect pings and gossip packets carry updates. Each node sends an update as often as the retransmit
-//! limit says. Updates and user broadcasts share the space of a packet, so neither can displace the other completely.
+//! Pings, acks, indirect pings and gossip packets carry updates. Each node sends an update as often
+//! as the retransmit limit says. Updates and user broadcasts share the space of a packet, so
+//! neither can displace the other completely.
 //!
 //! Two differences from Go:
 //!
-//! - A transmission to a suspect or dead member does not count towards the limit, since the member may not receive it.
-//! - Updates go only to members, and on one ack per received packet. Relayed pings, their answers and nacks carry none.
-//!   So a non-member can neither use up an update's transmissions nor cause large packets.
+//! - A transmission to a suspect or dead member does not count towards the limit, since the member
+//!   may not receive it.
+//! - Updates go only to members, and on one ack per received packet. Relayed pings, their answers
+//!   and nacks carry none. So a non-member can neither use up an update's transmissions nor cause
+//!   large packets.
 
 use super::QueuedUpdate;
 use super::encoded::{Encoded, Part};
@@ -25,9 +28,10 @@ impl Membership {
     ///
     /// Some transmissions do not count towards the retransmit limit:
     ///
-    /// - transmissions to a member that is not alive (`is_alive` is false), since it may never receive them;
-    /// - transmissions with pings and acks, if the limit equals the number of other members. Each member should then
-    ///   get the update once, and only gossip reaches all members in order;
+    /// - transmissions to a member that is not alive (`is_alive` is false), since it may never
+    ///   receive them;
+    /// - transmissions with pings and acks, if the limit equals the number of other members. Each
+    ///   member should then get the update once, and only gossip reaches all members in order;
     /// - transmissions to another zone. See `peers/own_zone.rs`.
     pub(crate) fn fill(
         &mut self,
@@ -73,7 +77,8 @@ impl Membership {
         } else {
             self.user.earn((dialect, overhead), free, share_percent, max_packet_bytes)
         };
-        // The first transmission of a broadcast belongs to its round. Eager packets do not repeat broadcasts.
+        // The first transmission of a broadcast belongs to its round. Eager packets do not repeat
+        // broadcasts.
         let is_repeated = |queued: &Queued| !has_rounds || !is_eager && queued.has_had_round();
 
         self.gossip.updates.take(
@@ -85,7 +90,8 @@ impl Membership {
         );
 
         if crosses_zones && has_rounds {
-            // Rounds send the broadcasts to other zones. The first transmissions there need no repetition.
+            // Rounds send the broadcasts to other zones. The first transmissions there need no
+            // repetition.
             return;
         }
 
@@ -94,7 +100,8 @@ impl Membership {
 }
 
 impl Part<'_> {
-    /// Appends a queued message and counts it. Returns `false`, without a change, if it does not fit.
+    /// Appends a queued message and counts it. Returns `false`, without a change, if it does not
+    /// fit.
     pub(crate) fn write(
         self,
         kind: MessageKind,

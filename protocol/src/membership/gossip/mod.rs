@@ -1,7 +1,8 @@
 //! Dissemination of updates (SWIM §4.1).
 //!
-//! [`Gossip`] owns the queue of updates, and the timers and the budget of their transmissions. Invariant: the queue has
-//! at most one update about each member, and an operation that waits for an update ends exactly once.
+//! [`Gossip`] owns the queue of updates, and the timers and the budget of their transmissions.
+//! Invariant: the queue has at most one update about each member, and an operation that waits for
+//! an update ends exactly once.
 //!
 //! | module | content |
 //! |---|---|
@@ -41,8 +42,8 @@ pub(crate) struct QueuedUpdate {
     /// The operation that ends when the update has been sent.
     done: Option<OperationId>,
     queued_at: CompactInstant,
-    /// Whether eager rounds skip the update until a gossip tick has sent it. This applies to suspicions, and to deaths
-    /// that this node declares. See `eager`.
+    /// Whether eager rounds skip the update until a gossip tick has sent it. This applies to
+    /// suspicions, and to deaths that this node declares. See `eager`.
     waits_for_tick: bool,
     /// Whether the update is a suspicion, a death or a refutation. See `peers/own_zone.rs`.
     is_urgent: bool,
@@ -153,7 +154,8 @@ impl Gossip {
 }
 
 impl Membership {
-    /// Queues an update about a member. It replaces an older one. A node that has left sends updates about itself only.
+    /// Queues an update about a member. It replaces an older one. A node that has left sends
+    /// updates about itself only.
     pub(crate) fn queue_update(
         &mut self,
         about: NodeId,
@@ -177,7 +179,8 @@ impl Membership {
         self.queue_encoded(about, encoded, update);
     }
 
-    /// Queues the announcement of a member from its record. A node that has left sends updates about itself only.
+    /// Queues the announcement of a member from its record. A node that has left sends updates
+    /// about itself only.
     pub(crate) fn queue_announcement(&mut self, node: Arc<Node>, incarnation: u32, now: Instant) {
         if self.local.has_left() && node.id != *self.local.id() {
             return;

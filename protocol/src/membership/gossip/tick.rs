@@ -1,7 +1,7 @@
 //! Gossip ticks (Go `gossip`).
 //!
-//! Each tick sends updates to `gossip_nodes` members, in the random order of the member table. There are no ticks while
-//! nothing is queued.
+//! Each tick sends updates to `gossip_nodes` members, in the random order of the member table.
+//! There are no ticks while nothing is queued.
 //!
 //! Go chooses the members of each tick at random. With a round robin, updates miss fewer members.
 

@@ -1,4 +1,5 @@
-//! Gossip to other zones, and repetitions of this node's zone. `peers/own_zone.rs` lists the rules for zones.
+//! Gossip to other zones, and repetitions of this node's zone. `peers/own_zone.rs` lists the rules
+//! for zones.
 
 use std::time::Instant;
 
@@ -35,8 +36,8 @@ impl Membership {
 
     /// Returns whether the next ping or ack also carries this node's announcement.
     ///
-    /// Nodes of release 0.1.0 forward announcements without the zone. So some members may lack it as long as the
-    /// cluster has members that name no zone.
+    /// Nodes of release 0.1.0 forward announcements without the zone. So some members may lack it
+    /// as long as the cluster has members that name no zone.
     pub(crate) fn must_repeat_zone(&mut self) -> bool {
         if self.config.zone.is_empty() || self.local.has_left() {
             return false;

@@ -1,11 +1,13 @@
-//! The wire format for each peer in a mixed cluster ([`WireFormat::Mixed`](crate::wire::WireFormat)).
+//! The wire format for each peer in a mixed cluster
+//! ([`WireFormat::Mixed`](crate::wire::WireFormat)).
 //!
-//! A peer gets Go's format until it shows that it reads the native one. It does so with a native ping or ack, or with
-//! an extra field in its pings and acks in Go's format, which Go ignores. Answers use the format of the request. A
-//! ping or ack without the field, the member's death and a failed exchange reset this.
+//! A peer gets Go's format until it shows that it reads the native one. It does so with a native
+//! ping or ack, or with an extra field in its pings and acks in Go's format, which Go ignores.
+//! Answers use the format of the request. A ping or ack without the field, the member's death and a
+//! failed exchange reset this.
 //!
-//! An unanswered ping is repeated in the other format before the probe ends. So a member is not suspected only because
-//! its process was replaced by one that reads the other format.
+//! An unanswered ping is repeated in the other format before the probe ends. So a member is not
+//! suspected only because its process was replaced by one that reads the other format.
 
 use std::sync::Arc;
 
@@ -30,8 +32,8 @@ impl Io {
         self.scratch.clear();
         let mut native_len = 0;
         for dialect in self.dialects() {
-            // In Go's format, a receiver cannot recognize a repeated broadcast. So only the original sender uses that
-            // format.
+            // In Go's format, a receiver cannot recognize a repeated broadcast. So only the
+            // original sender uses that format.
             let is_forwarded =
                 matches!(message, Message::Broadcast(broadcast) if broadcast.hops > 0);
             if dialect == Dialect::Hashicorp && is_forwarded {
@@ -45,8 +47,8 @@ impl Io {
         Encoded::joined(&self.scratch, native_len)
     }
 
-    /// Encodes the announcement of a member. The result refers to the record, and is encoded again for each packet.
-    /// That is as fast as a copy, and saves memory in a join burst.
+    /// Encodes the announcement of a member. The result refers to the record, and is encoded again
+    /// for each packet. That is as fast as a copy, and saves memory in a join burst.
     pub(crate) fn encode_announcement(&mut self, node: Arc<Node>, incarnation: u32) -> Encoded {
         let mut lens = [0; 2];
         for dialect in self.dialects() {
@@ -60,7 +62,8 @@ impl Io {
 }
 
 impl Membership {
-    /// Returns the wire format for messages to a peer. Answers use the format of the request instead.
+    /// Returns the wire format for messages to a peer. Answers use the format of the request
+    /// instead.
     pub fn dialect_for(&self, peer: &Peer) -> Dialect {
         let format = self.config.wire_format;
         if format != WireFormat::Mixed {
@@ -90,7 +93,8 @@ impl Membership {
 
     /// Stores that a member reads the native format, as its ack on a stream has shown.
     ///
-    /// The packet that requests the member's extensions may not arrive, so a push/pull fetches them too.
+    /// The packet that requests the member's extensions may not arrive, so a push/pull fetches them
+    /// too.
     pub(super) fn learn_native_over_stream(&mut self, peer: &Peer) {
         let Some(name) = &peer.name else { return };
         let lacks_extensions = self.members.get(name.as_str()).is_some_and(may_request_extensions);
@@ -111,8 +115,8 @@ impl Membership {
 
     /// Returns the wire format for a second attempt after an unanswered ping.
     ///
-    /// The result depends only on the format of the first attempt. Messages since then may come from another process at
-    /// the same address.
+    /// The result depends only on the format of the first attempt. Messages since then may come
+    /// from another process at the same address.
     pub(crate) fn other_dialect(&self, tried: Dialect) -> Option<Dialect> {
         (self.config.wire_format == WireFormat::Mixed).then_some(match tried {
             Dialect::Native => Dialect::Hashicorp,
@@ -120,8 +124,8 @@ impl Membership {
         })
     }
 
-    /// Returns whether a packet to this peer carries a checksum. In Go's format, a packet carries one only if the
-    /// member supports protocol version 5.
+    /// Returns whether a packet to this peer carries a checksum. In Go's format, a packet carries
+    /// one only if the member supports protocol version 5.
     pub(super) fn checksum_for(&self, peer: &Peer, dialect: Dialect) -> bool {
         let reads = || {
             let record = peer.name.as_ref().and_then(|name| self.members.get(name.as_str()));

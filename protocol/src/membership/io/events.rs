@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use super::Io;
 use crate::membership::{Event, OperationId};
 
-/// The maximum number of user messages that wait for `poll_event`. No normal burst of packets reaches it.
-/// Further messages are dropped and counted.
+/// The maximum number of user messages that wait for `poll_event`. No normal burst of packets
+/// reaches it. Further messages are dropped and counted.
 const MAX_WAITING_MESSAGES: usize = 4096;
 
 /// The number of events for which an empty event queue keeps memory.

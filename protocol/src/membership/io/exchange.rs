@@ -47,19 +47,23 @@ pub enum StreamRequestKind {
         /// The time that is left for the answer.
         timeout: Duration,
     },
-    /// Send a step of delta sync as a request on [`topics::SYNC`](crate::wire::topics::SYNC), and read the response.
+    /// Send a step of delta sync as a request on [`topics::SYNC`](crate::wire::topics::SYNC), and
+    /// read the response.
     Sync {
         /// The bytes of the step.
         body: Bytes,
     },
-    /// Exchange the states of the applications if they have changed. The caller does this without the state machine.
-    /// The wire format is always the native one.
+    /// Exchange the states of the applications if they have changed. The caller does this without
+    /// the state machine. The wire format is always the native one.
     UserState,
-    /// Open an idle stream with a request on [`topics::IDLE`](crate::wire::topics::IDLE), and wait for its end. It has no time limit.
+    /// Open an idle stream with a request on [`topics::IDLE`](crate::wire::topics::IDLE), and wait
+    /// for its end. It has no time limit.
     Watch,
-    /// Open a connection and close it at once. The result shows whether the peer's process still exists.
+    /// Open a connection and close it at once. The result shows whether the peer's process still
+    /// exists.
     Dial,
-    /// Send a request on [`topics::MEMBER_STATE`](crate::wire::topics::MEMBER_STATE), and read the response.
+    /// Send a request on [`topics::MEMBER_STATE`](crate::wire::topics::MEMBER_STATE), and read the
+    /// response.
     MemberState {
         /// The bytes of the request.
         body: Bytes,
@@ -214,7 +218,8 @@ impl Membership {
 
         self.io.exchanges.insert(id, Exchange { peer: to.clone(), purpose, retry });
         let dialect = match kind {
-            // These requests go only to members that show digests, and those read the native format.
+            // These requests go only to members that show digests, and those read the native
+            // format.
             StreamRequestKind::Sync { .. }
             | StreamRequestKind::MemberState { .. }
             | StreamRequestKind::UserState => Dialect::Native,
@@ -366,7 +371,8 @@ impl Membership {
         }
     }
 
-    /// Counts and reports a failed exchange of application states. The next periodic exchange replaces it.
+    /// Counts and reports a failed exchange of application states. The next periodic exchange
+    /// replaces it.
     fn user_state_failed(&mut self, error: ExchangeError) {
         self.stats.user_state_exchanges_failed += 1;
         self.io.push_event(Event::ExchangeFailed(error));

@@ -1,7 +1,8 @@
 //! The border to the caller: received packets, packets to send, streams to open, and events.
 //!
-//! [`Io`] owns the queues of all outputs, the requested streams, the packet sizes and the replay sessions. Invariant:
-//! outputs leave in the order in which they were made, and no packet exceeds the space that its destination allows.
+//! [`Io`] owns the queues of all outputs, the requested streams, the packet sizes and the replay
+//! sessions. Invariant: outputs leave in the order in which they were made, and no packet exceeds
+//! the space that its destination allows.
 //!
 //! | module | content |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! The space in a packet, also on paths that may lose large packets.
 //!
-//! A packet up to the safe size reaches every peer. A larger one may be lost without an error. So a packet exceeds the
-//! safe size only if a single message needs more space. Additional updates never enlarge a packet beyond the safe size,
-//! and pings always stay below it.
+//! A packet up to the safe size reaches every peer. A larger one may be lost without an error. So a
+//! packet exceeds the safe size only if a single message needs more space. Additional updates never
+//! enlarge a packet beyond the safe size, and pings always stay below it.
 
 use super::Io;
 use super::outgoing::Outgoing;
@@ -15,8 +15,8 @@ use crate::wire::Room;
 
 /// The longest name in bytes.
 const MAX_NAME_BYTES: usize = 255;
-/// The number of items that are checked in each queue. An item that was not sent because of its size moves to the
-/// front.
+/// The number of items that are checked in each queue. An item that was not sent because of its
+/// size moves to the front.
 const LOOKED_AT: usize = 32;
 
 impl Io {
@@ -35,7 +35,8 @@ impl Io {
         self.largest_part_bytes().saturating_sub(missing)
     }
 
-    /// Returns the bytes that every packet has beside the outer layers and `bytes`. The stamp does not count.
+    /// Returns the bytes that every packet has beside the outer layers and `bytes`. The stamp does
+    /// not count.
     pub(crate) fn room_beside(&self, bytes: usize) -> usize {
         self.assured_packet_bytes.saturating_sub(bytes + self.outer_overhead - self.stamp_bytes())
     }
@@ -50,23 +51,26 @@ impl Io {
 }
 
 impl Membership {
-    /// Sets how many bytes the outer layers (label and encryption) add to a packet, and whether they authenticate it.
+    /// Sets how many bytes the outer layers (label and encryption) add to a packet, and whether
+    /// they authenticate it.
     ///
-    /// Authenticated packets carry no checksum. Both values may change at any time, and also apply to queued updates.
+    /// Authenticated packets carry no checksum. Both values may change at any time, and also apply
+    /// to queued updates.
     ///
-    /// The caller must make sure that an announcement always fits a packet. It needs space for the longest meta, this
-    /// node's name, [`ALIVE_FIXED_BYTES`] and the outer layers. Otherwise this node cannot
-    /// refute its own death.
+    /// The caller must make sure that an announcement always fits a packet. It needs space for the
+    /// longest meta, this node's name, [`ALIVE_FIXED_BYTES`] and the outer layers. Otherwise this
+    /// node cannot refute its own death.
     pub fn set_outer_layers(&mut self, overhead_bytes: usize, authenticate: bool) {
         self.io.outer_overhead = overhead_bytes + self.io.stamp_bytes();
         self.io.has_checksum = self.config.checksum && !authenticate;
         self.drop_what_fits_no_packet();
     }
 
-    /// Sets the packet size that every peer accepts at any time. Call this if the limit differs between peers.
+    /// Sets the packet size that every peer accepts at any time. Call this if the limit differs
+    /// between peers.
     ///
-    /// Queued updates must fit this size, since they may be sent to any member. The default and upper limit is
-    /// [`Config::max_packet_bytes`](crate::Config::max_packet_bytes).
+    /// Queued updates must fit this size, since they may be sent to any member. The default and
+    /// upper limit is [`Config::max_packet_bytes`](crate::Config::max_packet_bytes).
     pub fn set_assured_packet_bytes(&mut self, bytes: usize) {
         self.io.assured_packet_bytes = bytes.min(self.config.max_packet_bytes);
         self.drop_what_fits_no_packet();
@@ -79,7 +83,8 @@ impl Membership {
         self.io.safe_packet_bytes = bytes;
     }
 
-    /// Drops queued items that no longer fit any packet. They would never be sent, and gossip ticks would never stop.
+    /// Drops queued items that no longer fit any packet. They would never be sent, and gossip ticks
+    /// would never stop.
     fn drop_what_fits_no_packet(&mut self) {
         let most = self.io.largest_part_bytes();
         let dropped =

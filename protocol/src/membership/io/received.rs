@@ -6,8 +6,8 @@ use crate::replay::Stamp;
 use crate::stats::DropReason;
 use crate::wire::Dialect;
 
-/// The minimum size of a ping in bytes. Only a ping without a source is shorter, and neither this library nor Go sends
-/// one.
+/// The minimum size of a ping in bytes. Only a ping without a source is shorter, and neither this
+/// library nor Go sends one.
 const MIN_PING_BYTES: usize = 24;
 
 /// The number of pings that are answered in every packet, even in a very short one.
@@ -21,12 +21,14 @@ pub(crate) struct Received {
     /// The stamp of the packet. If this node checks stamps, it is fresh.
     pub(crate) stamp: Option<Stamp>,
     pub(crate) left: usize,
-    /// Whether an answer to this packet may still carry updates. Only one answer does. Otherwise many short pings could
-    /// cause many full packets.
+    /// Whether an answer to this packet may still carry updates. Only one answer does. Otherwise
+    /// many short pings could cause many full packets.
     pub(crate) may_carry_updates: bool,
-    /// Whether an answer to an outdated update may still be sent. A normal packet needs at most one.
+    /// Whether an answer to an outdated update may still be sent. A normal packet needs at most
+    /// one.
     pub(crate) may_answer_old_update: bool,
-    /// The sender and its incarnation in this node's table, if the packet has an outdated leave message of the sender.
+    /// The sender and its incarnation in this node's table, if the packet has an outdated leave
+    /// message of the sender.
     pub(crate) old_leave: Option<(Peer, u32)>,
     /// The member that sent the packet, once a message has identified it.
     pub(crate) sender: Option<NodeId>,
@@ -49,8 +51,8 @@ impl Received {
 impl Membership {
     /// Returns the limit for answers to a packet of `packet_bytes` bytes.
     ///
-    /// Compression or missing fields can fit many pings into a few bytes. Without the limit, such a packet would cause
-    /// many answers.
+    /// Compression or missing fields can fit many pings into a few bytes. Without the limit, such a
+    /// packet would cause many answers.
     pub(crate) fn received_packet(&self, dialect: Dialect, packet_bytes: usize) -> Received {
         let most = self.config.max_packet_bytes / MIN_PING_BYTES;
         let paid = (packet_bytes / MIN_PING_BYTES).max(MIN_ANSWERS);

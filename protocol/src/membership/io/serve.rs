@@ -1,4 +1,5 @@
-//! The answers to requests on streams that peers open. Nodes, the simulator and the tests all use them.
+//! The answers to requests on streams that peers open. Nodes, the simulator and the tests all use
+//! them.
 
 use std::time::Instant;
 
@@ -28,7 +29,8 @@ pub enum StreamQuestion {
     },
     /// The state of a peer that requests this node's state.
     PushPull(RemoteState),
-    /// A push/pull for which the caller has no room. It gets a busy answer, so its records are not needed.
+    /// A push/pull for which the caller has no room. It gets a busy answer, so its records are not
+    /// needed.
     ExcessPushPull {
         /// The name that the sender gives.
         from: Option<NodeId>,
@@ -44,7 +46,8 @@ pub enum StreamQuestion {
 }
 
 impl StreamQuestion {
-    /// Decodes the first message of a stream. This needs no state machine, so the task of the stream can do it.
+    /// Decodes the first message of a stream. This needs no state machine, so the task of the
+    /// stream can do it.
     ///
     /// # Errors
     /// Returns the message if it is not for the state machine.
@@ -84,8 +87,8 @@ impl StreamQuestion {
 pub enum StreamAnswer {
     /// Send this message.
     Send(MessageFrames),
-    /// Send these records with the application's state. Then call [`Membership::finish_push_pull`], even if sending
-    /// has failed.
+    /// Send these records with the application's state. Then call [`Membership::finish_push_pull`],
+    /// even if sending has failed.
     SendState {
         /// This node's state from before the merge.
         records: Vec<SnapshotRecord>,
@@ -99,8 +102,8 @@ pub enum StreamAnswer {
 impl Membership {
     /// Answers a request that a peer has sent on a stream. `dialect` is the format of the request.
     ///
-    /// A push/pull gets a busy answer unless [`has_push_pull_place`](Self::has_push_pull_place) is true. The caller may
-    /// let it wait for a place first.
+    /// A push/pull gets a busy answer unless [`has_push_pull_place`](Self::has_push_pull_place) is
+    /// true. The caller may let it wait for a place first.
     pub fn answer_stream(
         &mut self,
         peer: &Peer,

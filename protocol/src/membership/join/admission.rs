@@ -1,15 +1,16 @@
 //! Admission of joining nodes, and names that move to another address.
 //!
-//! A crashed process may return under its name at another address. The name may move if its old address does not
-//! answer. So the seed pings the old address by name, and rejects the join until the result is known. If the address is
-//! silent, the seed suspects the owner, even while no other member answers. The admitted process
-//! receives the death of its former run and announces a higher incarnation. All members accept that
-//! announcement without pings of their own.
+//! A crashed process may return under its name at another address. The name may move if its old
+//! address does not answer. So the seed pings the old address by name, and rejects the join until
+//! the result is known. If the address is silent, the seed suspects the owner, even while no other
+//! member answers. The admitted process receives the death of its former run and announces a higher
+//! incarnation. All members accept that announcement without pings of their own.
 //!
 //! The name of a live member never moves. A conflict is reported only after the owner has answered.
 //!
-//! Over connections, the address of a live member is checked in the same way. Two nodes behind different NATs can have
-//! the same private address. Each would get packets for the other one, and its answers would prove a death.
+//! Over connections, the address of a live member is checked in the same way. Two nodes behind
+//! different NATs can have the same private address. Each would get packets for the other one, and
+//! its answers would prove a death.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -31,7 +32,8 @@ use crate::wire::stream::{RemoteRecord, RemoteState};
 
 /// The number of unanswered pings after which the address of a name's owner counts as vacant.
 pub(crate) const OWNER_PINGS: u32 = 3;
-/// The maximum number of owners that are checked at the same time. A further join gets `name-not-free`, and retries.
+/// The maximum number of owners that are checked at the same time. A further join gets
+/// `name-not-free`, and retries.
 const MAX_CHECKS: usize = 64;
 
 /// The reason for a rejection, with an explanation for the node's operator.
@@ -47,7 +49,8 @@ impl Joins {
         self.admitted.push_back(node.clone());
     }
 
-    /// Returns whether the application has already admitted this announcement. Each admission counts once.
+    /// Returns whether the application has already admitted this announcement. Each admission
+    /// counts once.
     pub(crate) fn take_admission(&mut self, node: &Node) -> bool {
         let at = self.admitted.iter().position(|admitted| admitted == node);
         at.is_some_and(|at| self.admitted.remove(at).is_some())
@@ -84,7 +87,8 @@ impl Membership {
             });
             ExchangeError::Rejected { peer: peer.clone(), reason, message }
         })?;
-        // Updates from the node are accepted from now on, even if its own record is not accepted at once.
+        // Updates from the node are accepted from now on, even if its own record is not accepted at
+        // once.
         self.accept_source(record.node.addr);
         self.note_joiner(&record.node.id, self.clock);
         Ok(())
@@ -156,7 +160,8 @@ impl Membership {
         }
     }
 
-    /// Asks the application whether to admit the node. The application is not asked again when the state is merged.
+    /// Asks the application whether to admit the node. The application is not asked again when the
+    /// state is merged.
     fn admit(&mut self, node: &Node) -> Result<(), Rejected> {
         if let Err(Refusal(message)) = self.app.admit_alive(node) {
             return Err((Rejection::Application, message));
@@ -195,7 +200,8 @@ impl Membership {
 
     /// Checks that no other live member has the address of a new member.
     ///
-    /// Datagrams reach only the real owner of an address, so they need no check. Go nodes would not retry the join.
+    /// Datagrams reach only the real owner of an address, so they need no check. Go nodes would not
+    /// retry the join.
     fn judge_address(&mut self, node: &Node, now: Instant) -> Result<(), Rejected> {
         let addr = node.addr;
         let live = || self.members.at_addr(addr).filter(|record| record.state().is_live());
@@ -214,7 +220,8 @@ impl Membership {
         })
     }
 
-    /// Returns whether a member has answered at its address since the last call. Otherwise, its check continues.
+    /// Returns whether a member has answered at its address since the last call. Otherwise, its
+    /// check continues.
     fn owner_has_answered(&mut self, position: usize, claim: Option<&Node>, now: Instant) -> bool {
         let record = self.members.at_mut(position);
         let tenancy = record.tenancy;
@@ -318,7 +325,8 @@ impl Membership {
         self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
     }
 
-    /// Marks two members as sharing an address, if one has returned from a death while the other one is listed there.
+    /// Marks two members as sharing an address, if one has returned from a death while the other
+    /// one is listed there.
     pub(crate) fn check_shared_address(&mut self, position: usize) {
         let node = Arc::clone(&self.members.at(position).node);
         let is_other = |record: &&Record| record.id != node.id && record.state() != NodeState::Left;
@@ -341,12 +349,14 @@ impl Membership {
         }
     }
 
-    /// Returns whether two running members have the peer's address. An answer of the other one then proves no death.
+    /// Returns whether two running members have the peer's address. An answer of the other one then
+    /// proves no death.
     pub(crate) fn shares_address(&self, peer: &Peer) -> bool {
         self.members.at_addr(peer.addr).filter(|record| record.shares_address).count() > 1
     }
 
-    /// Schedules a probe of a member if a new member announces the same address. One process cannot have two names.
+    /// Schedules a probe of a member if a new member announces the same address. One process cannot
+    /// have two names.
     ///
     /// By a random choice, about three members of the cluster do this.
     pub(crate) fn probe_former_owner(&mut self, newcomer: &NodeId, addr: std::net::SocketAddr) {
@@ -360,8 +370,8 @@ impl Membership {
     }
 }
 
-/// Returns the record of the joining node. `state.from` names the node. Without it, only a state with a single record
-/// identifies the node.
+/// Returns the record of the joining node. `state.from` names the node. Without it, only a state
+/// with a single record identifies the node.
 fn newcomer(state: &RemoteState) -> Option<&RemoteRecord> {
     match (&state.from, &*state.nodes) {
         (Some(from), nodes) => nodes.iter().find(|record| record.node.id == *from),

@@ -1,20 +1,23 @@
 //! Join bursts: how a busy seed spreads the joining nodes over time, and how they retry.
 //!
-//! A seed serves some joining nodes, and sends a retry delay to the others, with members that they may ask instead.
-//! Every node that has joined can serve others, so the capacity of the cluster doubles within the time of one
-//! push/pull. The delays therefore grow with the logarithm of the number of rejected nodes. The seed only counts them.
-//! Go closes streams above its limit, and the join fails.
+//! A seed serves some joining nodes, and sends a retry delay to the others, with members that they
+//! may ask instead. Every node that has joined can serve others, so the capacity of the cluster
+//! doubles within the time of one push/pull. The delays therefore grow with the logarithm of the
+//! number of rejected nodes. The seed only counts them. Go closes streams above its limit, and the
+//! join fails.
 //!
 //! The joining node limits the effect of a hostile seed:
 //!
-//! - A join makes at most ten attempts. The last one starts at most three stream timeouts after the first busy answer.
-//! - It contacts only its seed and members that the seed names. These must have the names that the seed gave.
+//! - A join makes at most ten attempts. The last one starts at most three stream timeouts after the
+//!   first busy answer.
+//! - It contacts only its seed and members that the seed names. These must have the names that the
+//!   seed gave.
 //! - If such a member fails or is busy, the node asks the seed again.
 //!
-//! The delay is 100 ms × log₂(2 + answers / `max_push_pulls`), for the busy answers of the current burst. It is at most
-//! one `stream_timeout`, and changes at random by up to a quarter. A hostile seed can make a node open up to five
-//! streams to addresses that the seed names. A seed that admits the node can do more harm, since it sends a whole
-//! member table.
+//! The delay is 100 ms × log₂(2 + answers / `max_push_pulls`), for the busy answers of the current
+//! burst. It is at most one `stream_timeout`, and changes at random by up to a quarter. A hostile
+//! seed can make a node open up to five streams to addresses that the seed names. A seed that
+//! admits the node can do more harm, since it sends a whole member table.
 
 use std::time::{Duration, Instant};
 
@@ -96,8 +99,9 @@ impl Membership {
 
     /// Returns the busy answer for a peer whose push/pull cannot be served, in the native format.
     ///
-    /// It has a retry delay, which grows with each answer, and some random live members. `asker` is the name that the
-    /// peer gives. The answer counts as [`joins_deferred`](crate::Stats::joins_deferred) for a join, and as
+    /// It has a retry delay, which grows with each answer, and some random live members. `asker` is
+    /// the name that the peer gives. The answer counts as
+    /// [`joins_deferred`](crate::Stats::joins_deferred) for a join, and as
     /// [`DropReason::TooManyPushPulls`] otherwise.
     pub fn tell_busy(&mut self, asker: Option<&NodeId>, join: bool, now: Instant) -> Busy {
         if join {
@@ -168,8 +172,8 @@ impl Membership {
 
     /// Handles a failed exchange.
     ///
-    /// If a member that the seed named has failed, the join returns to the seed. If the name of this node is not free
-    /// yet, the join is repeated.
+    /// If a member that the seed named has failed, the join returns to the seed. If the name of
+    /// this node is not free yet, the join is repeated.
     pub(crate) fn attempt_failed(
         &mut self,
         peer: Peer,
@@ -196,12 +200,13 @@ impl Membership {
         }
     }
 
-    /// Waits until the seed has determined whether the former owner of this node's name or address is dead. Only time
-    /// limits these attempts.
+    /// Waits until the seed has determined whether the former owner of this node's name or address
+    /// is dead. Only time limits these attempts.
     fn wait_for_name(&mut self, id: OperationId, retry: Retry, error: ExchangeError, now: Instant) {
         let Config { probe_interval, probe_timeout, .. } = self.config;
         let checked = probe_timeout * (OWNER_PINGS + 1);
-        // An answer at the old address ends the check after one round trip, so the first attempts follow soon.
+        // An answer at the old address ends the check after one round trip, so the first attempts
+        // follow soon.
         let backoff = now.saturating_duration_since(retry.began).min(checked);
         let wait = self.jittered(backoff.clamp(MIN_RETRY_AFTER, MAX_NAME_BACKOFF));
 
@@ -256,9 +261,11 @@ impl Membership {
         }
     }
 
-    /// Ends a join with [`ExchangeError::Cancelled`], whether it is running or waiting for its next attempt.
+    /// Ends a join with [`ExchangeError::Cancelled`], whether it is running or waiting for its next
+    /// attempt.
     ///
-    /// A later answer is not merged. The call has no effect if the join has ended or its state is being merged.
+    /// A later answer is not merged. The call has no effect if the join has ended or its state is
+    /// being merged.
     pub fn cancel_join(&mut self, id: OperationId) {
         let peer = if let Some(join) = self.joins.deferred.remove(&id) {
             self.timers.cancel(join.timer);

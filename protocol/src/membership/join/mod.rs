@@ -1,7 +1,8 @@
 //! All ways into a cluster: joins, their admission, and the return of nodes that have lost contact.
 //!
-//! [`Joins`] owns the joins that wait for a retry, the admitted announcements, and the accepted senders. Invariant: each
-//! join ends with exactly one event, and peers cannot make any of this state grow without a limit.
+//! [`Joins`] owns the joins that wait for a retry, the admitted announcements, and the accepted
+//! senders. Invariant: each join ends with exactly one event, and peers cannot make any of this
+//! state grow without a limit.
 //!
 //! | module | content |
 //! |---|---|

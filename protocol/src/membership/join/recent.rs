@@ -1,9 +1,11 @@
 //! The leaves that a joiner would miss.
 //!
-//! A joiner gets the seed's table, but no gossip until the members list it. A member that leaves in between would stay in
-//! its table, and the joiner would declare that member dead. So the seed sends such leaves to the joiner itself.
+//! A joiner gets the seed's table, but no gossip until the members list it. A member that leaves in
+//! between would stay in its table, and the joiner would declare that member dead. So the seed
+//! sends such leaves to the joiner itself.
 //!
-//! In a mesh, the gap lasts until the partners are computed again. So the predecessors of a new member send it each leave too.
+//! In a mesh, the gap lasts until the partners are computed again. So the predecessors of a new
+//! member send it each leave too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,7 +65,8 @@ impl Membership {
         }
     }
 
-    /// Sends the leave of the member at this position to the recent joiners that are listed already.
+    /// Sends the leave of the member at this position to the recent joiners that are listed
+    /// already.
     pub(crate) fn send_leave_to_joiners(&mut self, position: usize, now: Instant) {
         for index in 0..self.joins.recent.0.len() {
             self.send_leave_to_joiner(index, position, now);

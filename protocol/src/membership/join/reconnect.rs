@@ -1,12 +1,14 @@
-//! Reconnects to failed members, so that a long partition heals without an operator (Serf's `reconnect`).
+//! Reconnects to failed members, so that a long partition heals without an operator (Serf's
+//! `reconnect`).
 //!
-//! After a long partition, each side has declared the other one dead. From time to time a node pings failed members.
-//! The ping carries the member's name and the incarnation that was declared dead. A member that is alive refutes in its
-//! ack, and the two nodes exchange their states.
+//! After a long partition, each side has declared the other one dead. From time to time a node
+//! pings failed members. The ping carries the member's name and the incarnation that was declared
+//! dead. A member that is alive refutes in its ack, and the two nodes exchange their states.
 //!
 //! - A reused address cannot merge two clusters, because the ping names the member.
-//! - A node pings failed / alive members on average, so each failed member gets about one ping in an interval. A thousand
-//!   nodes do not ping one address, and a lone node does not spend its intervals on members that are really dead.
+//! - A node pings failed / alive members on average, so each failed member gets about one ping in
+//!   an interval. A thousand nodes do not ping one address, and a lone node does not spend its
+//!   intervals on members that are really dead.
 //! - Members that left are never pinged. Nor are those that the application has abandoned.
 
 use std::time::Instant;
@@ -24,7 +26,8 @@ use crate::node::{NodeId, NodeState, Peer};
 const MAX_PINGS: usize = 8;
 
 impl Membership {
-    /// Ends the reconnects to a dead member. The member can still return by its own join. Other members are unaffected.
+    /// Ends the reconnects to a dead member. The member can still return by its own join. Other
+    /// members are unaffected.
     pub fn stop_reconnecting(&mut self, name: &str) {
         self.members.abandon(name);
     }
@@ -89,8 +92,8 @@ impl Membership {
 
     /// Exchanges states with a failed member that has answered.
     ///
-    /// Does nothing if the member is alive again. It also does nothing if another such exchange is running, since that
-    /// one may bring back all failed members.
+    /// Does nothing if the member is alive again. It also does nothing if another such exchange is
+    /// running, since that one may bring back all failed members.
     pub(crate) fn reconnect_answered(&mut self, member: NodeId, from: &Peer) {
         let found = self.members.get(member.as_str()).is_some_and(|r| r.state().is_live());
         if self.local.has_left() || found || self.io.is_exchanging(ExchangePurpose::Reconnect) {

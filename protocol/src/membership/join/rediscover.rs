@@ -1,12 +1,13 @@
 //! Return to the cluster after a restart without a join.
 //!
-//! A process may crash and start again at its address before any member notices the failure. The other members list it
-//! as alive, but its own table is empty. They ping it by name, or suspect it. The process then requests the state of
-//! one of them. This also reunites a few members that have lost the rest of their cluster.
+//! A process may crash and start again at its address before any member notices the failure. The
+//! other members list it as alive, but its own table is empty. They ping it by name, or suspect it.
+//! The process then requests the state of one of them. This also reunites a few members that have
+//! lost the rest of their cluster.
 //!
-//! During a join burst, a node also receives pings from new members that are not in its table yet. So a node that has
-//! other members waits before it requests a state. Only one such exchange runs at a time, and at most one starts per
-//! second.
+//! During a join burst, a node also receives pings from new members that are not in its table yet.
+//! So a node that has other members waits before it requests a state. Only one such exchange runs
+//! at a time, and at most one starts per second.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,8 @@ const SPACING: Duration = Duration::from_secs(1);
 /// The time after which gossip has normally announced a new member.
 const UNKNOWN_FOR: Duration = Duration::from_secs(2);
 
-/// The state of these exchanges. `unknown` is a peer that pinged this node by name, and when it first did so.
+/// The state of these exchanges. `unknown` is a peer that pinged this node by name, and when it
+/// first did so.
 #[derive(Debug, Default)]
 pub(crate) struct Rediscovery {
     unknown: Option<(Peer, Instant)>,
@@ -29,8 +31,8 @@ pub(crate) struct Rediscovery {
 }
 
 impl Rediscovery {
-    /// Returns the stored unknown peer after [`UNKNOWN_FOR`], unless it has become a member by then. Only one such peer
-    /// is stored at a time.
+    /// Returns the stored unknown peer after [`UNKNOWN_FOR`], unless it has become a member by
+    /// then. Only one such peer is stored at a time.
     fn unknown_for_long(&mut self, pinging: Peer, members: &Members, now: Instant) -> Option<Peer> {
         let is_unknown = |peer: &Peer| {
             peer.name.as_ref().is_some_and(|name| members.known(name.as_str()).is_none())
@@ -52,7 +54,8 @@ impl Rediscovery {
 }
 
 impl Membership {
-    /// Processes a ping that names this node. If the sender is unknown, this node requests its state.
+    /// Processes a ping that names this node. If the sender is unknown, this node requests its
+    /// state.
     pub(crate) fn meet(&mut self, from: &Peer, source: PingSource<'_>, now: Instant) {
         if self.local.has_left() || self.members.known(source.node).is_some() {
             return;
@@ -72,7 +75,8 @@ impl Membership {
 
     /// Requests the state of an unknown peer that reports this node as suspect or dead.
     ///
-    /// A node without members cannot refute by gossip. The exchange shows the peer that it is alive.
+    /// A node without members cannot refute by gossip. The exchange shows the peer that it is
+    /// alive.
     pub(crate) fn meet_suspecting_node(&mut self, from: &Peer, now: Instant) {
         let is_unknown = self.members.at_addr(from.addr).next().is_none();
         if !self.local.has_left() && is_unknown && self.members.live() <= 1 {

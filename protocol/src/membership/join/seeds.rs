@@ -1,11 +1,13 @@
 //! Seed checks, which merge clusters that share seeds but have never met.
 //!
-//! Reconnects find failed members only. Nodes that start during a partition or behind a load balancer can form separate
-//! clusters without any failed member. So nodes check their seeds from time to time. The caller resolves host names.
+//! Reconnects find failed members only. Nodes that start during a partition or behind a load
+//! balancer can form separate clusters without any failed member. So nodes check their seeds from
+//! time to time. The caller resolves host names.
 //!
 //! - The address of a live member is skipped, so a complete cluster sends nothing.
-//! - The address of a dead or left member is joined only after it has answered a ping. The ping names that member, so
-//!   that a reused address merges no clusters. It needs no name if a label, key or certificate identifies the cluster.
+//! - The address of a dead or left member is joined only after it has answered a ping. The ping
+//!   names that member, so that a reused address merges no clusters. It needs no name if a label,
+//!   key or certificate identifies the cluster.
 //! - A seed that has left rejects the join.
 
 use std::time::{Duration, Instant};
@@ -25,7 +27,8 @@ const CHECKING_MEMBERS: f64 = 4.0;
 /// The maximum number of addresses that one check contacts.
 const MAX_CONTACTS: usize = 3;
 
-/// The times of seed checks: often after the start, then rarely, at a total rate that does not grow with the cluster.
+/// The times of seed checks: often after the start, then rarely, at a total rate that does not grow
+/// with the cluster.
 #[derive(Debug)]
 pub struct SeedSchedule {
     delay: Duration,
@@ -43,7 +46,8 @@ impl SeedSchedule {
         Self { delay: FIRST_DELAY.min(interval), interval, rng: seeded_rng(random_seed) }
     }
 
-    /// Returns the time until the next turn. It varies by a quarter, so that nodes do not act together.
+    /// Returns the time until the next turn. It varies by a quarter, so that nodes do not act
+    /// together.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.delay;
         self.delay = (delay * 2).min(self.interval);
@@ -57,7 +61,8 @@ impl SeedSchedule {
 }
 
 impl Membership {
-    /// Joins a few of the seeds that are no live members. [`SeedSchedule`] gives the times for this call.
+    /// Joins a few of the seeds that are no live members. [`SeedSchedule`] gives the times for this
+    /// call.
     ///
     /// Each join ends with an [`Event::JoinDone`]. A node that has left does nothing.
     pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {
@@ -98,7 +103,8 @@ impl Membership {
                     } else {
                         Some(former.node.id.clone())
                     };
-                    // The ping waits as long as a join would, since a slow path can exceed the probe timeout.
+                    // The ping waits as long as a join would, since a slow path can exceed the
+                    // probe timeout.
                     let expiry = now + self.config.stream_timeout.max(self.config.probe_timeout);
                     self.send_ping(Peer { addr, name }, None, expiry, Purpose::Seed);
                 }

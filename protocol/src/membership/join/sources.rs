@@ -1,24 +1,28 @@
 //! Senders whose updates are accepted.
 //!
-//! An address can be reused. A process of another cluster may start at the address of a failed member, and receive what
-//! that member's cluster still sends there. If it accepted these updates, the two clusters would merge. So updates and
-//! broadcasts are accepted only from
+//! An address can be reused. A process of another cluster may start at the address of a failed
+//! member, and receive what that member's cluster still sends there. If it accepted these updates,
+//! the two clusters would merge. So updates and broadcasts are accepted only from
 //!
 //! - the address of a member, or a member whose name the transport has verified;
-//! - a peer that addresses this node by name, in this packet or in an earlier one from the same address;
+//! - a peer that addresses this node by name, in this packet or in an earlier one from the same
+//!   address;
 //! - a peer with which this node has exchanged states in a join.
 //!
 //! The second rule also covers members that send from another address than the advertised one.
 //!
-//! During a join burst, members receive gossip from nodes that they do not know yet. Two measures help:
+//! During a join burst, members receive gossip from nodes that they do not know yet. Two measures
+//! help:
 //!
-//! - For a few seconds after its join, a node starts its gossip packets with a greeting. That is a dead message with
-//!   the receiver's name at incarnation 0. It has no other effect on any node.
-//! - A packet from an unknown sender is stored for a moment. Its updates count if the sender becomes known.
+//! - For a few seconds after its join, a node starts its gossip packets with a greeting. That is a
+//!   dead message with the receiver's name at incarnation 0. It has no other effect on any node.
+//! - A packet from an unknown sender is stored for a moment. Its updates count if the sender
+//!   becomes known.
 //!
 //! The stored addresses and packets are limited. The oldest are removed first.
 //!
-//! These rules do not stop attackers, since any sender that has this node's name passes. Only keys or certificates do.
+//! These rules do not stop attackers, since any sender that has this node's name passes. Only keys
+//! or certificates do.
 
 use std::collections::{HashSet, VecDeque};
 use std::net::SocketAddr;
@@ -34,7 +38,8 @@ use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
 use crate::wire::PacketWriter;
 
-/// Stored addresses of peers that are no members. If there are more members than this, their number is the limit.
+/// Stored addresses of peers that are no members. If there are more members than this, their number
+/// is the limit.
 const MIN_SOURCES: usize = 1024;
 
 /// The incarnation in a greeting. No node has it.
@@ -90,7 +95,8 @@ impl Sources {
         self.drop_while(|bytes, _| bytes > MAX_WAITING_BYTES)
     }
 
-    /// Drops the oldest packet while `unwanted` holds for the stored bytes and this packet. Returns how many it dropped.
+    /// Drops the oldest packet while `unwanted` holds for the stored bytes and this packet. Returns
+    /// how many it dropped.
     fn drop_while(&mut self, unwanted: impl Fn(usize, &Waiting) -> bool) -> usize {
         let before = self.waiting.len();
         while let Some(oldest) =
@@ -166,7 +172,8 @@ impl Membership {
         self.joins.sources.waiting = VecDeque::new();
     }
 
-    /// Returns whether a message may change the member table, or reach the application as a broadcast.
+    /// Returns whether a message may change the member table, or reach the application as a
+    /// broadcast.
     pub(crate) fn may_update(
         &self,
         from: &Peer,
@@ -188,8 +195,8 @@ impl Membership {
         received.is_accepted || self.is_self(about)
     }
 
-    /// Returns the member that sent a packet: by its verified name, or by its address if exactly one live member has
-    /// it.
+    /// Returns the member that sent a packet: by its verified name, or by its address if exactly
+    /// one live member has it.
     pub(crate) fn sender_at(&self, from: &Peer) -> Option<NodeId> {
         let by_addr = || {
             let mut there = self.members.at_addr(from.addr).filter(|r| r.state().is_live());

@@ -1,12 +1,14 @@
 //! Joining: the first exchange of states with a cluster (Go `Join`).
 //!
-//! A join is a push/pull with a seed. The seed adds this node to its table and gossips the announcement. This node
-//! receives the table of the seed. Callers may join several seeds at the same time, and each join has its own result. A
-//! busy seed answers with a retry delay, see `backoff`. A node that has left rejects joins.
+//! A join is a push/pull with a seed. The seed adds this node to its table and gossips the
+//! announcement. This node receives the table of the seed. Callers may join several seeds at the
+//! same time, and each join has its own result. A busy seed answers with a retry delay, see
+//! `backoff`. A node that has left rejects joins.
 //!
-//! A node that has left can join again, and is then alive. In Go, the process must restart. The member table of a
-//! returning node is outdated, so the seed's state has priority. Members that the seed does not list may have failed
-//! long ago, or the seed may itself be new. So these members become suspect, but only at the returning node.
+//! A node that has left can join again, and is then alive. In Go, the process must restart. The
+//! member table of a returning node is outdated, so the seed's state has priority. Members that the
+//! seed does not list may have failed long ago, or the seed may itself be new. So these members
+//! become suspect, but only at the returning node.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -21,12 +23,13 @@ use crate::wire::stream::{RemoteRecord, RemoteState};
 impl Membership {
     /// Joins the cluster of a seed. [`Event::JoinDone`] reports the result.
     ///
-    /// A node that has left becomes alive again when the join succeeds, unless it has left again by then.
+    /// A node that has left becomes alive again when the join succeeds, unless it has left again by
+    /// then.
     ///
-    /// If the seed is busy, this node joins again after the retry delay, through the seed or through a member that the
-    /// seed names. There are at most ten attempts. The last one starts at most three
-    /// [`stream_timeout`](crate::Config::stream_timeout) after the first busy answer. The join then fails with
-    /// [`ExchangeError::Busy`](crate::ExchangeError::Busy).
+    /// If the seed is busy, this node joins again after the retry delay, through the seed or
+    /// through a member that the seed names. There are at most ten attempts. The last one starts at
+    /// most three [`stream_timeout`](crate::Config::stream_timeout) after the first busy answer.
+    /// The join then fails with [`ExchangeError::Busy`](crate::ExchangeError::Busy).
     pub fn join(&mut self, seed: Peer) -> OperationId {
         self.local.begin_return();
         self.start_exchange(seed, StreamRequestKind::PushPull { join: true }, Purpose::Join)
@@ -78,7 +81,8 @@ impl Membership {
         }
     }
 
-    /// Marks a member as dead, because the seed lists another run of it. The seed's record then replaces it.
+    /// Marks a member as dead, because the seed lists another run of it. The seed's record then
+    /// replaces it.
     fn end_former_run(&mut self, position: usize, now: Instant) {
         let declared_by = self.local.id().clone();
         let probe = None;
@@ -89,7 +93,8 @@ impl Membership {
     }
 }
 
-/// Returns whether the seed lists another run of this member: at another address, or at a lower incarnation.
+/// Returns whether the seed lists another run of this member: at another address, or at a lower
+/// incarnation.
 fn has_restarted(ours: &Record, theirs: &RemoteRecord) -> bool {
     ours.state().is_live()
         && (ours.node.addr != canonical(theirs.node.addr)

@@ -1,7 +1,7 @@
 //! The confirmation that other members have received an update of this node.
 //!
-//! A member with an equal view digest has the update. Without delta sync, members show no digests, and no update is
-//! tracked.
+//! A member with an equal view digest has the update. Without delta sync, members show no digests,
+//! and no update is tracked.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,8 @@ use crate::node::NodeId;
 /// The number of members that must show the same view as this node to confirm its update.
 const UPDATE_CONFIRMATIONS: usize = 3;
 
-/// An update of this node that is not confirmed yet. Confirmed means that several members have received it.
+/// An update of this node that is not confirmed yet. Confirmed means that several members have
+/// received it.
 #[derive(Debug)]
 pub(crate) struct OwnUpdate {
     since: Instant,
@@ -29,11 +30,11 @@ impl LocalNode {
         self.own_update = None;
     }
 
-    /// Counts a member's view digest. `is_equal` tells whether the member has the same view as this node, and so has
-    /// received its update.
+    /// Counts a member's view digest. `is_equal` tells whether the member has the same view as this
+    /// node, and so has received its update.
     ///
-    /// The update is confirmed when several members in a row show an equal view. The result is then the time that this
-    /// took.
+    /// The update is confirmed when several members in a row show an equal view. The result is then
+    /// the time that this took.
     pub(crate) fn count_confirmation(
         &mut self,
         from: &NodeId,

@@ -1,7 +1,8 @@
 //! The join keys in members' records.
 //!
-//! A host that was meant to be excluded can return with a traffic key, and then looks like any member. But it shares no
-//! join key with the others. Each record names its member's join keys, so all nodes find such a host without a request.
+//! A host that was meant to be excluded can return with a traffic key, and then looks like any
+//! member. But it shares no join key with the others. Each record names its member's join keys, so
+//! all nodes find such a host without a request.
 
 use std::time::Instant;
 
@@ -12,7 +13,8 @@ use crate::membership::table::members::Record;
 use crate::observe::Finding;
 
 impl Membership {
-    /// Announces that these fingerprints have replaced those of [`Application::join_keys`](crate::Application::join_keys).
+    /// Announces that these fingerprints have replaced those of
+    /// [`Application::join_keys`](crate::Application::join_keys).
     pub fn set_join_keys(&mut self, keys: Vec<KeyId>, now: Instant) {
         self.local.join_keys = keys;
         if self.own_extensions() != self.own_record().node.extensions {

@@ -1,16 +1,18 @@
 //! Leaving the cluster (Go `Leave`).
 //!
-//! A leave message is a death that the node declares itself. Other members then store the state *left* instead of
-//! *dead*. They neither suspect the node nor reconnect to it. After its leave message, the node does not refute, probe,
-//! suspect, or start exchanges. It still answers pings. It sends the leave message again to members that continue to
-//! ping it.
+//! A leave message is a death that the node declares itself. Other members then store the state
+//! *left* instead of *dead*. They neither suspect the node nor reconnect to it. After its leave
+//! message, the node does not refute, probe, suspect, or start exchanges. It still answers pings.
+//! It sends the leave message again to members that continue to ping it.
 //!
 //! Two differences from Go:
 //!
-//! - In Go, a node that has left still suspects and declares others dead, although it no longer receives refutations.
-//! - A restarted process may leave before it has received its earlier incarnation. Its leave message is then outdated,
-//!   and members would keep the process as alive, since it answers pings. So a member sends it the incarnation in its
-//!   own table, and the process repeats the leave message at that incarnation.
+//! - In Go, a node that has left still suspects and declares others dead, although it no longer
+//!   receives refutations.
+//! - A restarted process may leave before it has received its earlier incarnation. Its leave
+//!   message is then outdated, and members would keep the process as alive, since it answers pings.
+//!   So a member sends it the incarnation in its own table, and the process repeats the leave
+//!   message at that incarnation.
 
 use std::time::Instant;
 
@@ -20,7 +22,8 @@ use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Dead, Message};
 use crate::node::{NodeState, Peer};
 
-/// The maximum number of members that get the leave message directly, if the usual receivers of gossip have left too.
+/// The maximum number of members that get the leave message directly, if the usual receivers of
+/// gossip have left too.
 const MAX_WITNESSES: usize = 32;
 
 impl LocalNode {
@@ -60,8 +63,9 @@ impl LocalNode {
 impl Membership {
     /// Leaves the cluster. [`Event::BroadcastDone`] reports when the leave message has been sent.
     ///
-    /// The event comes at once if there is no other member. Further calls send nothing. While the message is being
-    /// sent, they return the same operation. Later, they return an operation that has already ended.
+    /// The event comes at once if there is no other member. Further calls send nothing. While the
+    /// message is being sent, they return the same operation. Later, they return an operation that
+    /// has already ended.
     pub fn leave(&mut self, now: Instant) -> OperationId {
         // Even a repeated call cancels a return, so that no earlier join makes this node alive.
         self.local.is_returning = false;
@@ -94,8 +98,8 @@ impl Membership {
         done
     }
 
-    /// Chooses members that can confirm the leave. Once gossip has sent the leave message, each [`ping`](Self::ping)
-    /// carries it.
+    /// Chooses members that can confirm the leave. Once gossip has sent the leave message, each
+    /// [`ping`](Self::ping) carries it.
     ///
     /// The first choice needs no new connections. A retry takes more members, from all zones.
     #[doc(hidden)]
@@ -117,8 +121,8 @@ impl Membership {
         self.crash.stop_watching(&mut self.io);
     }
 
-    /// Ends all suspicions. A node that has left receives refutations only by chance, so it could declare live members
-    /// dead.
+    /// Ends all suspicions. A node that has left receives refutations only by chance, so it could
+    /// declare live members dead.
     fn end_suspicions(&mut self, now: Instant) {
         for position in 0..self.members.len() {
             if self.clear_suspicion(position).is_some() {
@@ -141,8 +145,8 @@ impl Membership {
         let own = self.local.id.clone();
         let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
 
-        // [`Event::BroadcastDone`] waits for the first repetition as well, but not for further ones. Otherwise forged
-        // suspicions could delay the event for ever.
+        // [`Event::BroadcastDone`] waits for the first repetition as well, but not for further
+        // ones. Otherwise forged suspicions could delay the event for ever.
         let replaced = self.gossip.remove_update(&own);
         let is_first = !std::mem::replace(&mut self.local.leave_message_repeated, true);
         let done = if is_first {

@@ -1,7 +1,8 @@
 //! A new run of a process whose memory was restored from a snapshot, as a virtual machine's can be.
 //!
-//! Such a process uses versions and counters for a second time, and members drop them as repetitions. It detects this
-//! when a member has a number of its run that it has not used yet: a version of its map, or the counter of a stamp.
+//! Such a process uses versions and counters for a second time, and members drop them as
+//! repetitions. It detects this when a member has a number of its run that it has not used yet: a
+//! version of its map, or the counter of a stamp.
 
 use std::time::Instant;
 

@@ -1,12 +1,13 @@
 //! A new address of this node while it runs.
 //!
-//! The next announcement names the former addresses. A member that has one of them on record accepts the new address
-//! at once, although this node is alive: it is the same process. A second process of the same name cannot do that,
-//! since it never had the recorded address.
+//! The next announcement names the former addresses. A member that has one of them on record
+//! accepts the new address at once, although this node is alive: it is the same process. A second
+//! process of the same name cannot do that, since it never had the recorded address.
 //!
-//! Go nodes and nodes of older releases let a name move only after it has left. So they receive a leave message and the
-//! announcement directly, in one packet, for a few probe intervals. A member that has missed all of them still lists the
-//! former address in its state. The packets are then sent again.
+//! Go nodes and nodes of older releases let a name move only after it has left. So they receive a
+//! leave message and the announcement directly, in one packet, for a few probe intervals. A member
+//! that has missed all of them still lists the former address in its state. The packets are then
+//! sent again.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -56,7 +57,8 @@ impl LocalNode {
 impl Membership {
     /// Sets a new address of this node and announces it to the cluster.
     ///
-    /// It has no effect if the address is the current one, or is unspecified, multicast or has port 0.
+    /// It has no effect if the address is the current one, or is unspecified, multicast or has
+    /// port 0.
     pub fn set_advertise_addr(&mut self, addr: SocketAddr, now: Instant) {
         self.diagnostics.note_address_found();
         let addr = canonical(addr);
@@ -82,7 +84,8 @@ impl Membership {
         self.announce_move();
     }
 
-    /// Returns whether members reach this node at its address. `None` if it has no members, and has lost none.
+    /// Returns whether members reach this node at its address. `None` if it has no members, and has
+    /// lost none.
     ///
     /// Pings shortly after a move do not count, since they may have gone to the former address.
     pub fn is_reached(&self, now: Instant) -> Option<bool> {
@@ -174,9 +177,11 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node has moved, and the member accepts a new address only after a leave message.
+    /// Returns whether this node has moved, and the member accepts a new address only after a leave
+    /// message.
     ///
-    /// Other members accept the address because the announcement lists the former one. Go's format has no such list.
+    /// Other members accept the address because the announcement lists the former one. Go's format
+    /// has no such list.
     fn needs_leave_message(&self, member: &NodeId) -> bool {
         let record = self.members.get(member.as_str());
         let sees_former_addrs = |record: &Record| {

@@ -1,15 +1,16 @@
 //! The mark of a node that is suspected again and again.
 //!
-//! A node marks itself, usually in the refutation that it has to send anyway. It is the only writer, and incarnations
-//! order its announcements. So all members agree on the mark.
+//! A node marks itself, usually in the refutation that it has to send anyway. It is the only
+//! writer, and incarnations order its announcements. So all members agree on the mark.
 //!
-//! After a partition, both sides refute, but only the side without a majority has a problem. A node finds its side at
-//! the *reunion*, when the members of the other side return: it compares their number with that of the members that
-//! have stayed.
+//! After a partition, both sides refute, but only the side without a majority has a problem. A node
+//! finds its side at the *reunion*, when the members of the other side return: it compares their
+//! number with that of the members that have stayed.
 //!
-//! If the sides are equal, both count their refutations. After a cut of a few seconds, too few members return to
-//! show the sides, so such cuts may mark members on both sides, or on neither. Among two or three live members, a member
-//! that is cut off suspects all others, so only a degraded member counts its refutations.
+//! If the sides are equal, both count their refutations. After a cut of a few seconds, too few
+//! members return to show the sides, so such cuts may mark members on both sides, or on neither.
+//! Among two or three live members, a member that is cut off suspects all others, so only a
+//! degraded member counts its refutations.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ use crate::membership::table::members::Record;
 use crate::node::{Node, NodeState};
 use crate::observe::Finding;
 
-/// This number of refutations within [`PERIOD`] marks a node. So its keys move at most six times in that period.
+/// This number of refutations within [`PERIOD`] marks a node. So its keys move at most six times in
+/// that period.
 const REFUTATIONS: usize = 3;
 const PERIOD: Duration = Duration::from_secs(600);
 /// This time without a refutation clears the mark.
@@ -66,9 +68,11 @@ struct Reunion {
 }
 
 impl Reunion {
-    /// Returns this node's side, if it had one. `reached` and `missing` are the current numbers of members.
+    /// Returns this node's side, if it had one. `reached` and `missing` are the current numbers of
+    /// members.
     fn side(&self, reached: usize, missing: usize, config: &Config) -> Option<Side> {
-        // A single member is isolated at first, so it causes no refutations until that time is over.
+        // A single member is isolated at first, so it causes no refutations until that time is
+        // over.
         let missed_for = self.last_return - self.missing_since + ONE_INCIDENT;
         if self.members == 1 && missed_for < config.isolation_timeout {
             return None;
@@ -134,22 +138,26 @@ impl Steadiness {
 }
 
 impl Membership {
-    /// Counts the refutation of a suspicion or a death. Returns whether this node's steadiness has changed.
+    /// Counts the refutation of a suspicion or a death. Returns whether this node's steadiness has
+    /// changed.
     pub(super) fn count_refutation(&mut self, counts_by_default: bool, now: Instant) -> bool {
         self.local.steadiness.note_refutation(counts_by_default, now);
         self.assign_side(now);
         self.local.steadiness.update_mark(now)
     }
 
-    /// Returns whether a refutation now indicates a problem of this node, unless a partition explains it.
+    /// Returns whether a refutation now indicates a problem of this node, unless a partition
+    /// explains it.
     ///
-    /// A small cluster has no isolation, so a member that is cut off suspects all others. Only that member is degraded.
+    /// A small cluster has no isolation, so a member that is cut off suspects all others. Only that
+    /// member is degraded.
     pub(super) fn counts_refutations(&self) -> bool {
         let has_score = self.config.lifeguard.health_aware_probe;
         self.members.live() > SMALL_CLUSTER || !has_score || self.prober.health_score() > 0
     }
 
-    /// Adds a member to the reunion, if its announcement ends a lasting suspicion or a death of the same process.
+    /// Adds a member to the reunion, if its announcement ends a lasting suspicion or a death of the
+    /// same process.
     ///
     /// Call it before the member's record changes.
     pub(crate) fn note_return(&mut self, node: &Node, now: Instant) {
@@ -190,7 +198,8 @@ impl Membership {
         Some(suspicion.map_or(since, |suspicion| suspicion.began))
     }
 
-    /// Stores this node's side in the incidents of the partition. The side can change while further members return.
+    /// Stores this node's side in the incidents of the partition. The side can change while further
+    /// members return.
     fn assign_side(&mut self, now: Instant) {
         let Some(reunion) = &self.local.steadiness.reunion else { return };
         let interval = self.config.probe_interval;
@@ -205,10 +214,12 @@ impl Membership {
             reunion.side(self.members.live() - missing, missing, &self.config)
         };
 
-        // A node that was cut off alone receives the suspicions of others together with its own. They explain nothing.
+        // A node that was cut off alone receives the suspicions of others together with its own.
+        // They explain nothing.
         let began = reunion.missing_since + interval;
         for incident in &mut self.local.steadiness.incidents {
-            // A few members may return long after the others. They show less than the larger reunion did.
+            // A few members may return long after the others. They show less than the larger
+            // reunion did.
             if began <= incident.last_at && incident.reunion_members <= reunion.members {
                 incident.side = side;
                 incident.reunion_members = reunion.members;

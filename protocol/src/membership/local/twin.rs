@@ -1,20 +1,21 @@
 //! Twins: two running processes with one name.
 //!
-//! A member that receives a second record for a name shows it to the process that it lists. The twins then decide
-//! between themselves. Each one pings the other, and acks only if members list it at its address.
-//! A process that gets an ack gives up its name
+//! A member that receives a second record for a name shows it to the process that it lists. The
+//! twins then decide between themselves. Each one pings the other, and acks only if members list it
+//! at its address. A process that gets an ack gives up its name
 //!
 //! - if no member lists it, or
 //! - if the other one has the lower run id.
 //!
-//! So the two never both give up. The loser is silent from then on, and its members find a lost host. It sends no leave
-//! message, which would remove the winner too. It pings the winner over a stream from time to time. If that fails, it
-//! tries to join, and `admission` lets it in when the winner is gone.
+//! So the two never both give up. The loser is silent from then on, and its members find a lost
+//! host. It sends no leave message, which would remove the winner too. It pings the winner over a
+//! stream from time to time. If that fails, it tries to join, and `admission` lets it in when the
+//! winner is gone.
 //!
 //! Both processes need [`Capability::YieldsName`].
 //!
-//! Members report `Event::Conflict` for as long as both processes claim the name. Members that listed the loser report
-//! `Left`, and then `Joined` for the winner.
+//! Members report `Event::Conflict` for as long as both processes claim the name. Members that
+//! listed the loser report `Left`, and then `Joined` for the winner.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,22 +33,26 @@ use crate::message::{Alive, Ping};
 use crate::node::{Node, Peer, canonical};
 use crate::observe::Finding;
 
-/// The number of probe intervals without a sign of any member after which a node counts as not listed.
+/// The number of probe intervals without a sign of any member after which a node counts as not
+/// listed.
 const UNLISTED_INTERVALS: u32 = 5;
 /// The number of members that are asked in each probe interval whether they list this node.
 const ASKED_MEMBERS: usize = 8;
-/// The number of probe intervals for which a node pings its twin. The twin's record may be outdated.
+/// The number of probe intervals for which a node pings its twin. The twin's record may be
+/// outdated.
 const CONTEST_INTERVALS: u32 = 10;
 /// The number of probe intervals between two pings of the loser.
 const CHECK_INTERVALS: u32 = 10;
-/// The loser also tries to join after this many answers of the winner, since the members may have lost the winner.
+/// The loser also tries to join after this many answers of the winner, since the members may have
+/// lost the winner.
 const ANSWERS_PER_JOIN: u32 = 6;
 
 /// The other process with this node's name.
 #[derive(Debug)]
 pub(super) struct Twin {
     node: Arc<Node>,
-    /// When this node received the twin's record. After the loss of the name, when it last pinged the winner.
+    /// When this node received the twin's record. After the loss of the name, when it last pinged
+    /// the winner.
     since: Instant,
     /// Whether a member has shown that it lists this node.
     is_listed: bool,
@@ -70,19 +75,22 @@ impl LocalNode {
         self.twin.as_ref().is_some_and(|twin| twin.has_won)
     }
 
-    /// Returns whether this node has lost its name, and tries to join because the winner seems to be gone.
+    /// Returns whether this node has lost its name, and tries to join because the winner seems to
+    /// be gone.
     pub(crate) fn misses_winner(&self) -> bool {
         let is_missing = |twin: &Twin| twin.has_won && twin.after_loss == WinnerPings::Failed;
         !self.stays_out() && self.twin.as_ref().is_some_and(is_missing)
     }
 
-    /// Returns whether this node has received the record of a twin at this address before. The twin repeats it.
+    /// Returns whether this node has received the record of a twin at this address before. The twin
+    /// repeats it.
     pub(crate) fn has_met_twin_at(&self, addr: SocketAddr, now: Instant) -> bool {
         self.twin.as_ref().is_some_and(|twin| twin.node.addr == addr && twin.since < now)
     }
 }
 
-/// Returns whether two records with one name come from two processes that can decide between themselves.
+/// Returns whether two records with one name come from two processes that can decide between
+/// themselves.
 fn are_twins(one: &Node, other: &Node) -> bool {
     let are_two_processes = one.addr != other.addr && one.run_id() != other.run_id();
     are_two_processes
@@ -179,7 +187,8 @@ impl Membership {
         }
     }
 
-    /// Handles the end of a ping to the process with this node's name. Tries to join if that process seems to be gone.
+    /// Handles the end of a ping to the process with this node's name. Tries to join if that
+    /// process seems to be gone.
     pub(crate) fn winner_pinged(&mut self, has_answered: bool, now: Instant) {
         let Some(twin) = self.local.twin.as_mut().filter(|twin| twin.has_won) else { return };
         let answers = match twin.after_loss {
@@ -209,7 +218,8 @@ impl Membership {
         })
     }
 
-    /// Records that a member lists this node at its address: it has pinged this node, or answered its request for a view.
+    /// Records that a member lists this node at its address: it has pinged this node, or answered
+    /// its request for a view.
     pub(crate) fn note_listed(&mut self, now: Instant) {
         if let Some(twin) = &mut self.local.twin {
             // Packets from before a pause arrive at the start of the contest.

@@ -1,7 +1,8 @@
-//! Before a leave, members confirm this node's last change. The leave message removes the map, and could overtake it.
+//! Before a leave, members confirm this node's last change. The leave message removes the map, and
+//! could overtake it.
 //!
-//! The node pulls its own map from the members, from the version before that change. A member that answers with nothing
-//! gets a notice, and is asked again.
+//! The node pulls its own map from the members, from the version before that change. A member that
+//! answers with nothing gets a notice, and is asked again.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,8 @@ use crate::membership::{Membership, OperationId, StreamRequestKind};
 use crate::node::NodeId;
 use crate::wire::member_state::{Compare, Head, LargeChanges, Pull};
 
-/// The maximum number of members that are asked. In a larger cluster, the others get one more gossip time.
+/// The maximum number of members that are asked. In a larger cluster, the others get one more
+/// gossip time.
 const MAX_ASKED: usize = 32;
 
 /// The members that have not confirmed a version of this node's map.
@@ -31,9 +33,11 @@ struct Asked {
 }
 
 impl Membership {
-    /// Begins to check whether the members have this node's current member state. Call it before [`leave`](Self::leave).
+    /// Begins to check whether the members have this node's current member state. Call it before
+    /// [`leave`](Self::leave).
     ///
-    /// Nothing is checked if the last change is older than [`stream_timeout`](crate::Config::stream_timeout).
+    /// Nothing is checked if the last change is older than
+    /// [`stream_timeout`](crate::Config::stream_timeout).
     pub fn begin_state_confirmation(&mut self, now: Instant) {
         let timeout = self.config.stream_timeout;
         let own = self.member_states.store.get(self.local.id());
@@ -50,10 +54,11 @@ impl Membership {
             Some(Box::new(Confirming { version, waiting, ends_at: now + timeout }));
     }
 
-    /// Returns whether the [confirmation](Self::begin_state_confirmation) has ended. If not, asks the members.
+    /// Returns whether the [confirmation](Self::begin_state_confirmation) has ended. If not, asks
+    /// the members.
     ///
-    /// Call it repeatedly until it returns `true`, which takes at most `stream_timeout`. A member that does not answer
-    /// within a probe interval is skipped.
+    /// Call it repeatedly until it returns `true`, which takes at most `stream_timeout`. A member
+    /// that does not answer within a probe interval is skipped.
     pub fn check_state_confirmed(&mut self, now: Instant) -> bool {
         let Some(mut confirming) = self.member_states.confirming.take() else { return true };
         if !self.replicates_maps() {

@@ -1,7 +1,8 @@
 //! Deliveries: an owner sends its map to a member whose streams do not reach it.
 //!
-//! After a failed pull, a node sends the member a packet with its version of that member's map. The member answers with
-//! the later changes: in a packet if they fit, and otherwise over a stream in the other direction.
+//! After a failed pull, a node sends the member a packet with its version of that member's map. The
+//! member answers with the later changes: in a packet if they fit, and otherwise over a stream in
+//! the other direction.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
 //! The copies follow the member table: a map goes with its member, and a restart replaces it.
 //!
-//! Go nodes and release 0.1.0 forward a record without its run id. Such a record is usually completed within a second,
-//! so the map stays. If it is not, an old release has replaced the process, and the map expires.
+//! Go nodes and release 0.1.0 forward a record without its run id. Such a record is usually
+//! completed within a second, so the map stays. If it is not, an old release has replaced the
+//! process, and the map expires.
 
 use std::time::Instant;
 
@@ -13,7 +14,8 @@ use crate::membership::{Event, Membership};
 use crate::node::{NodeId, NodeState};
 
 impl Membership {
-    /// Removes a member's map if the member is gone or has restarted. Call it before the event about the member.
+    /// Removes a member's map if the member is gone or has restarted. Call it before the event
+    /// about the member.
     pub(crate) fn remove_outdated_map(&mut self, position: usize, now: Instant) {
         let record = self.members.at(position);
         let Some(copy) = self.member_states.store.get_mut(&record.id) else { return };
@@ -29,7 +31,8 @@ impl Membership {
         }
     }
 
-    /// Restores the map of a member that has returned in the same run. Call it after the event about the member.
+    /// Restores the map of a member that has returned in the same run. Call it after the event
+    /// about the member.
     pub(crate) fn restore_map(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(run) = record.node.run_id() else { return };

@@ -1,7 +1,8 @@
-//! The effects of missing maps: a joiner does not settle yet, and a node that lacks them for long is not healthy.
+//! The effects of missing maps: a joiner does not settle yet, and a node that lacks them for long
+//! is not healthy.
 //!
-//! A joiner waits for the versions that its first comparisons show, and not for later ones. So it settles although
-//! members write all the time.
+//! A joiner waits for the versions that its first comparisons show, and not for later ones. So it
+//! settles although members write all the time.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,11 @@ use crate::observe::Finding;
 use crate::run_id::RunId;
 use crate::wire::member_state::{Compare, Head};
 
-/// A joiner waits for this many comparisons beside the one with its seed. They start without a delay.
+/// A joiner waits for this many comparisons beside the one with its seed. They start without a
+/// delay.
 const FIRST_COMPARISONS: u32 = 3;
-/// After this time without progress, a node settles without the missing maps, and reports them. The time is half of a
-/// minute, because a node may find a difference only with a later ping.
+/// After this time without progress, a node settles without the missing maps, and reports them. The
+/// time is half of a minute, because a node may find a difference only with a later ping.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// After this number of gossip times, a node shows other members which versions it lacks.
 const SHOWN_AFTER: u32 = 10;
@@ -23,7 +25,8 @@ const SHOWN_AFTER: u32 = 10;
 /// The progress of the loading after the last join.
 #[derive(Debug, Default)]
 pub(super) struct Loading {
-    /// The seed, until this node has compared its maps with it. Other members may be joiners that lack the same maps.
+    /// The seed, until this node has compared its maps with it. Other members may be joiners that
+    /// lack the same maps.
     pub(super) seed: Option<NodeId>,
     /// The number of finished comparisons.
     pub(super) comparisons: u32,
@@ -71,8 +74,8 @@ impl Membership {
 
     /// Sends a random member notices of the versions that do not arrive.
     ///
-    /// Nodes that lack the same map have equal digests, and gossip forwards only what has arrived. So without these
-    /// notices, most nodes behind a firewall would not report the map.
+    /// Nodes that lack the same map have equal digests, and gossip forwards only what has arrived.
+    /// So without these notices, most nodes behind a firewall would not report the map.
     pub(super) fn show_missing_maps(&mut self) {
         if self.member_states.pulls.wants.is_empty() {
             return;
@@ -103,7 +106,8 @@ impl Membership {
         let (rejected, mut late): (Vec<_>, Vec<_>) =
             self.missing_maps().partition(|(_, want)| want.size == Size::Rejected);
         late.retain(|((member, _), want)| {
-            // A joiner's map may wait behind others. The map of a suspect may be lost with its owner.
+            // A joiner's map may wait behind others. The map of a suspect may be lost with its
+            // owner.
             let since =
                 if want.awaited > 0 { self.member_states.loading.progress_at } else { None };
             since.unwrap_or(want.lacked_since) + MAX_WAIT <= now

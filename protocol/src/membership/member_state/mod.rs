@@ -1,16 +1,21 @@
 //! The replication of member state: each member owns a map, and all members store a copy.
 //!
-//! [`MemberStates`] owns the copies, the changes to forward, and the pulls. Invariant: each copy equals the owner's map at one
-//! version, in the run that the member's record names. Within one run, the version of a copy never falls.
+//! [`MemberStates`] owns the copies, the changes to forward, and the pulls. Invariant: each copy
+//! equals the owner's map at one version, in the run that the member's record names. Within one
+//! run, the version of a copy never falls.
 //!
-//! Three ways bring a change to a node. All of them carry the changes since a version, so they can mix in any order.
+//! Three ways bring a change to a node. All of them carry the changes since a version, so they can
+//! mix in any order.
 //!
-//! 1. A node whose copy has advanced *pushes* the change to a few members, or only a notice if the change is large.
-//! 2. A node that has a notice, or has missed an earlier change, *pulls* from the sender over a stream.
-//! 3. Each ping has a short digest of all versions. A difference that lasts causes a pull in both directions.
+//! 1. A node whose copy has advanced *pushes* the change to a few members, or only a notice if the
+//!    change is large.
+//! 2. A node that has a notice, or has missed an earlier change, *pulls* from the sender over a
+//!    stream.
+//! 3. Each ping has a short digest of all versions. A difference that lasts causes a pull in both
+//!    directions.
 //!
-//! A small change waits for no other map. A node without maps sends nothing. Member state has its own packets and streams,
-//! and changes no incarnation.
+//! A small change waits for no other map. A node without maps sends nothing. Member state has its
+//! own packets and streams, and changes no incarnation.
 //!
 //! | module | content |
 //! |---|---|
@@ -57,8 +62,8 @@ use crate::stats::DropReason;
 use crate::wire::Dialect;
 use crate::wire::member_state::{self, Delta, Head};
 
-/// The number of retired copies whose versions are stored, beside one for each member. Above that, the oldest version
-/// is removed, and its map can return at an older version.
+/// The number of retired copies whose versions are stored, beside one for each member. Above that,
+/// the oldest version is removed, and its map can return at an older version.
 const MAX_RETIRED: usize = 1024;
 /// A map within its limit has fewer entries than this, including its deleted keys.
 const MAX_ENTRIES: usize = MemberState::MAX_BYTES / 4;
@@ -103,7 +108,8 @@ enum Effect {
     Applied,
     /// This node has this version or a later one.
     Known,
-    /// The sender has a later version, but the delta does not lead there, or the member's run is not known yet.
+    /// The sender has a later version, but the delta does not lead there, or the member's run is
+    /// not known yet.
     Missing,
     /// The result would exceed a limit.
     Rejected,
@@ -119,7 +125,8 @@ impl Membership {
     /// After a leave, the change is stored for a later join.
     ///
     /// # Errors
-    /// Fails if a limit is exceeded, or this node uses only HashiCorp's format. Then nothing changes.
+    /// Fails if a limit is exceeded, or this node uses only HashiCorp's format. Then nothing
+    /// changes.
     pub fn update_state(&mut self, batch: &StateBatch, now: Instant) -> Result<(), StateError> {
         if !self.config.wire_format.reads(Dialect::Native) {
             return Err(StateError::WireFormat);
@@ -167,9 +174,11 @@ impl Membership {
         self.io.push_event(Event::MemberState { member, state });
     }
 
-    /// Applies received deltas in order, and passes each head with its effect to `note`. Malformed bytes end the list.
+    /// Applies received deltas in order, and passes each head with its effect to `note`. Malformed
+    /// bytes end the list.
     ///
-    /// So does a second delta for one member. Each version waits in an event, so many small deltas could use much memory.
+    /// So does a second delta for one member. Each version waits in an event, so many small deltas
+    /// could use much memory.
     fn apply_deltas<'a>(
         &mut self,
         bytes: &'a [u8],
@@ -234,12 +243,14 @@ impl Membership {
                 self.begin_new_run(now);
             }
         } else if self.local.incarnation() == 1 && !self.local.has_left() {
-            // The peer still lists an earlier run. Digests and delta sync hide that while the incarnations are equal.
+            // The peer still lists an earlier run. Digests and delta sync hide that while the
+            // incarnations are equal.
             self.renew(1, now);
         }
     }
 
-    /// Returns the name of the member if it is live in this run. If its record has lost the run id, its map has it.
+    /// Returns the name of the member if it is live in this run. If its record has lost the run id,
+    /// its map has it.
     fn running_member(&self, name: &str, run: RunId) -> Option<NodeId> {
         let record = self.members.get(name).filter(|record| record.state().is_live())?;
         let current =

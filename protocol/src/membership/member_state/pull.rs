@@ -1,7 +1,8 @@
 //! Pulls: this node lists its versions on a stream, and a member answers with the later changes.
 //!
-//! A notice causes a pull of its map. A different digest causes a *comparison*, which is a pull of all maps, once gossip
-//! has had its time. An answer has only notices for the large changes that it leaves out, and a further pull gets them.
+//! A notice causes a pull of its map. A different digest causes a *comparison*, which is a pull of
+//! all maps, once gossip has had its time. An answer has only notices for the large changes that it
+//! leaves out, and a further pull gets them.
 
 use std::time::Instant;
 
@@ -18,7 +19,8 @@ use crate::run_id::RunId;
 use crate::sorted::sort_by_key;
 use crate::wire::member_state::{self, Compare, Head, LargeChanges, Pull, ShortDigest};
 
-/// The number of comparisons in a row without effect before the backoff starts. A few are normal while changes spread.
+/// The number of comparisons in a row without effect before the backoff starts. A few are normal
+/// while changes spread.
 const FREE_ATTEMPTS: u32 = 3;
 const BACKOFF: Doubling = Doubling(6);
 /// The maximum number of wants, beside one for each member.
@@ -29,7 +31,8 @@ const MAX_RANDOM_COMPARISONS: usize = 4;
 /// Why a pull starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Reason {
-    /// An answer has left out large changes. The parts of one answer count as one pull, so this one needs no budget.
+    /// An answer has left out large changes. The parts of one answer count as one pull, so this one
+    /// needs no budget.
     Large,
     Notice,
     Digest,
@@ -64,7 +67,8 @@ pub(super) struct Pulls {
     pub(super) changed_at: Option<Instant>,
     /// The number of comparisons since a map last changed.
     ineffective: u32,
-    /// No pull for large changes starts beside another one before this time. Slow answers make it later.
+    /// No pull for large changes starts beside another one before this time. Slow answers make it
+    /// later.
     pub(super) single_large_until: Option<Instant>,
     /// No pull for rejected changes starts before this time.
     pub(super) retry_rejected_at: Option<Instant>,
@@ -100,7 +104,8 @@ impl Membership {
         self.note_own_digest();
         let urgent_at = now + self.maps_gossip_time();
         let pulls = &mut self.member_states.pulls;
-        // While members write, digests differ anyway, and hide a missed change. So the comparisons must continue.
+        // While members write, digests differ anyway, and hide a missed change. So the comparisons
+        // must continue.
         if pulls.backoff_until.is_some() && pulls.hints.iter().next().is_some() {
             self.arm_pull(now);
         }
@@ -270,14 +275,16 @@ impl Membership {
         self.compare_without_packets(now);
     }
 
-    /// Plans the next comparison of a node that gets no pushes and no digests. Its probes can be too rare for that.
+    /// Plans the next comparison of a node that gets no pushes and no digests. Its probes can be
+    /// too rare for that.
     pub(super) fn compare_without_packets(&mut self, now: Instant) {
         if self.misses_packets(now) && self.member_states.pulls.hints.iter().next().is_none() {
             self.compare_with_any(now + self.config.probe_interval, now);
         }
     }
 
-    /// Plans a comparison with a random member, if few others run. The end of a partition must find room.
+    /// Plans a comparison with a random member, if few others run. The end of a partition must find
+    /// room.
     fn compare_with_any(&mut self, due: Instant, now: Instant) {
         let has_room =
             self.member_states.pulls.running.iter().filter(|it| it.comparison.is_some()).count()
@@ -383,7 +390,8 @@ impl Membership {
         if is_unreachable {
             // The source may still be able to dial this node.
             self.request_delivery(&pull.source);
-            // Most digests come from this node's zone, whose members may all be behind one firewall.
+            // Most digests come from this node's zone, whose members may all be behind one
+            // firewall.
             if pull.comparison.is_some() {
                 self.compare_with_any(now, now);
             }
@@ -422,7 +430,8 @@ impl Membership {
         is_awaited && !comparison.is_reached(self.member_states.store.digest())
     }
 
-    /// Returns the comparison that continues an answer of a release up to 0.1.2, which has no notices for its rest.
+    /// Returns the comparison that continues an answer of a release up to 0.1.2, which has no
+    /// notices for its rest.
     fn rest_of_old_answer(
         &mut self,
         pull: &Running,
@@ -444,7 +453,8 @@ impl Membership {
 
     /// Applies the deltas of an answer, and plans the pulls for its notices. Returns the effects.
     ///
-    /// The peer has a map only if it has the member's run id. If this node's record lacks that, a push/pull brings it.
+    /// The peer has a map only if it has the member's run id. If this node's record lacks that, a
+    /// push/pull brings it.
     fn apply_answer(
         &mut self,
         pull: &Running,

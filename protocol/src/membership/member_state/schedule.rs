@@ -1,17 +1,20 @@
-//! When a pull starts. The rule: a small change waits for no other map, and for no member but its source.
+//! When a pull starts. The rule: a small change waits for no other map, and for no member but its
+//! source.
 //!
 //! Let `w` be the time that gossip may take: 300 ms with the defaults for a LAN.
 //!
-//! - After a burst, pulls start `w`/3 apart. A second burst is in reserve for maps that have not changed for `w`, so a
-//!   busy writer cannot use it up.
-//! - A pull that starts beside others asks only for small changes, so it waits only `w`/10 for them.
-//! - One pull at a time may bring large changes, so that they are not loaded twice. A pull that takes longer than `w`
-//!   may be behind a partition, so another one can start beside it. The same holds for comparisons, and for each map.
-//! - On a slow link or a busy host, all large pulls take longer than `w`. So after an answer, no large pull starts
-//!   beside another one for twice the time that the answer took.
+//! - After a burst, pulls start `w`/3 apart. A second burst is in reserve for maps that have not
+//!   changed for `w`, so a busy writer cannot use it up.
+//! - A pull that starts beside others asks only for small changes, so it waits only `w`/10 for
+//!   them.
+//! - One pull at a time may bring large changes, so that they are not loaded twice. A pull that
+//!   takes longer than `w` may be behind a partition, so another one can start beside it. The same
+//!   holds for comparisons, and for each map.
+//! - On a slow link or a busy host, all large pulls take longer than `w`. So after an answer, no
+//!   large pull starts beside another one for twice the time that the answer took.
 //! - While no map changes, the time between comparisons doubles. Notices have no backoff.
-//! - While maps keep changing, digests differ although no change is lost. A comparison lists all versions, so its size
-//!   then decides the time until the next one.
+//! - While maps keep changing, digests differ although no change is lost. A comparison lists all
+//!   versions, so its size then decides the time until the next one.
 
 use std::time::{Duration, Instant};
 
@@ -29,14 +32,16 @@ const MAX_RUNNING: usize = 16;
 const MAX_LARGE: usize = 4;
 /// The number of pulls that may follow each other at once, after a quiet time.
 const BURST: u32 = 8;
-/// How long a hint or a want waits for the records of its members, in multiples of `w`. Pushes can overtake records.
+/// How long a hint or a want waits for the records of its members, in multiples of `w`. Pushes can
+/// overtake records.
 const RECORD_GOSSIP_TIMES: u32 = 4;
 
 /// The size of a list of all versions that delays no further one. It has room for 35 to 70 members.
 const FREE_LIST_BYTES: usize = 1000;
 /// The delay for each further byte, which limits these lists to about 200 B/s.
 const DELAY_PER_LIST_BYTE: Duration = Duration::from_millis(5);
-/// After this time without a change, in multiples of `w`, a different digest shows that a change is lost.
+/// After this time without a change, in multiples of `w`, a different digest shows that a change is
+/// lost.
 const QUIET_GOSSIP_TIMES: u32 = 10;
 
 /// A pull that can start.
@@ -50,7 +55,8 @@ struct Plan<'a> {
 }
 
 impl Pulls {
-    /// Returns when a pull may start beside the running ones that `counts` accepts. `None` if `most` of them run.
+    /// Returns when a pull may start beside the running ones that `counts` accepts. `None` if
+    /// `most` of them run.
     fn start_beside(
         &self,
         counts: impl Fn(&Running) -> bool,
@@ -63,7 +69,8 @@ impl Pulls {
         (others.count() < most).then_some(start)
     }
 
-    /// Returns the earliest start of a pull for large changes. `None` if a running one must end first.
+    /// Returns the earliest start of a pull for large changes. `None` if a running one must end
+    /// first.
     fn next_large_start(&self, w: Duration, now: Instant) -> Option<Instant> {
         let start = self.start_beside(|it| it.allows_large, MAX_LARGE, w, now)?;
         let is_beside = self.running.iter().any(|it| it.allows_large);
@@ -136,7 +143,8 @@ impl Membership {
         !self.is_self(member) && self.members.get(member).is_some_and(|it| it.state().is_live())
     }
 
-    /// Removes the hints and wants that cannot be used. Returns whether some of them still wait for a member's record.
+    /// Removes the hints and wants that cannot be used. Returns whether some of them still wait for
+    /// a member's record.
     fn prune_pulls(&mut self, now: Instant) -> bool {
         let mut hints = std::mem::take(&mut self.member_states.pulls.hints);
         let mut wants = std::mem::take(&mut self.member_states.pulls.wants);
@@ -170,7 +178,8 @@ impl Membership {
         }
         let w = self.maps_gossip_time();
         let has_room = pulls.has_room_for_large();
-        // A member can serve a small change beside a large one. A lost host gets no more than these two pulls.
+        // A member can serve a small change beside a large one. A lost host gets no more than these
+        // two pulls.
         let is_free = |source: &NodeId, allows_large: bool| {
             let is_same = |it: &Running| it.source == *source && it.allows_large == allows_large;
             self.can_serve_maps(source) && !pulls.running.iter().any(is_same)

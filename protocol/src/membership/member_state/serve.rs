@@ -1,6 +1,8 @@
-//! The answer to a pull. Any member can answer for any map, so an owner does not serve the whole cluster.
+//! The answer to a pull. Any member can answer for any map, so an owner does not serve the whole
+//! cluster.
 //!
-//! Small changes do not share an answer with large ones, which would delay them. The large ones then get a notice.
+//! Small changes do not share an answer with large ones, which would delay them. The large ones
+//! then get a notice.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -51,8 +53,8 @@ impl Membership {
     /// Answers a request with [`topics::MEMBER_STATE`](crate::wire::topics::MEMBER_STATE).
     ///
     /// # Errors
-    /// Fails if the request is malformed or for another node, or if this node has left or serves too many pulls. Send the
-    /// error to the peer.
+    /// Fails if the request is malformed or for another node, or if this node has left or serves
+    /// too many pulls. Send the error to the peer.
     pub fn serve_member_state(
         &mut self,
         peer: &Peer,
@@ -135,7 +137,8 @@ impl Membership {
         Ok(Some(out))
     }
 
-    /// Returns the maps that are ahead of the client's: the listed ones in the client's order, and then the others.
+    /// Returns the maps that are ahead of the client's: the listed ones in the client's order, and
+    /// then the others.
     fn changed_maps<'a>(
         &'a self,
         heads: impl Iterator<Item = Result<Head<'a>, BodyError>>,

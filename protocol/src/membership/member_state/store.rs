@@ -1,7 +1,8 @@
 //! The copies of the members' maps, and what remains of removed copies.
 //!
-//! A removed copy is *retired*. Its version stays, so that the map cannot return at an older version from a member that
-//! is behind. The copy of a dead member also keeps its entries for a while, since a partition may end.
+//! A removed copy is *retired*. Its version stays, so that the map cannot return at an older
+//! version from a member that is behind. The copy of a dead member also keeps its entries for a
+//! while, since a partition may end.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -15,7 +16,8 @@ use crate::run_id::RunId;
 use crate::sorted::SortedMap;
 use crate::wire::member_state::{Head, ShortDigest};
 
-/// How long a retired copy keeps its entries, and how long a copy lasts without a run id in its member's record.
+/// How long a retired copy keeps its entries, and how long a copy lasts without a run id in its
+/// member's record.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
 /// `memberlist maps1` as two little-endian numbers.
 const KEY: (u64, u64) = (0x696c_7265_626d_656d, 0x3173_7061_6d20_7473);
@@ -202,7 +204,8 @@ impl Store {
         self.retired_bytes -= state.map_or(0, |state| state.size());
     }
 
-    /// Returns whether the copies may grow by that many bytes. If necessary, retired copies lose their entries.
+    /// Returns whether the copies may grow by that many bytes. If necessary, retired copies lose
+    /// their entries.
     pub(super) fn make_room(&mut self, growth: usize, limit: usize) -> bool {
         if self.retired_bytes > 0 && self.live_bytes + self.retired_bytes + growth > limit {
             self.drop_entries(|_| true);
@@ -216,7 +219,8 @@ impl Store {
         }
     }
 
-    /// Drops the entries of old retired copies. Returns the members whose runs have been unconfirmed for too long.
+    /// Drops the entries of old retired copies. Returns the members whose runs have been
+    /// unconfirmed for too long.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<NodeId> {
         let is_due = |since: Instant| since + KEPT_FOR <= now;
         self.drop_entries(is_due);

@@ -1,7 +1,7 @@
 //! The versions of maps that members have shown, and that this node lacks.
 //!
-//! A want ends when its version arrives in any way, or its member is gone. It outlasts failed pulls, so that `health`
-//! can report it.
+//! A want ends when its version arrives in any way, or its member is gone. It outlasts failed
+//! pulls, so that `health` can report it.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -34,7 +34,8 @@ pub(super) struct Want {
     /// The version without which this node does not settle, or 0.
     pub(super) awaited: u64,
     pub(super) size: Size,
-    /// The members that have shown a version since their last pull, with that version. The highest is last.
+    /// The members that have shown a version since their last pull, with that version. The highest
+    /// is last.
     pub(super) sources: Vec<(NodeId, u64)>,
     /// When a member last showed a version.
     pub(super) noted_at: Instant,

@@ -9,7 +9,8 @@ use crate::membership::table::members::Record;
 use crate::node::{NodeId, NodeState};
 use crate::wire::WireFormat;
 
-/// The number of members after this one, in the order of names, that are in each round of broadcasts.
+/// The number of members after this one, in the order of names, that are in each round of
+/// broadcasts.
 pub(crate) const SUCCESSORS: usize = 2;
 
 /// The next two live members on the ring of broadcasts.
@@ -28,7 +29,8 @@ pub(crate) struct Receivers {
 }
 
 impl Selector<'_> {
-    /// Chooses up to `count` members for gossip that `wanted` accepts. Successive calls reach different members.
+    /// Chooses up to `count` members for gossip that `wanted` accepts. Successive calls reach
+    /// different members.
     pub(crate) fn gossip(&mut self, count: usize, wanted: impl Fn(&Record) -> bool) -> Vec<usize> {
         let Self { id, zone, .. } = *self;
         // A member that is wrongly listed as dead must receive its death, in whatever zone it is.
@@ -50,7 +52,8 @@ impl Selector<'_> {
 
     /// Chooses the receivers of a round of broadcasts that members forward.
     ///
-    /// The first `successors_at_once` successors get the round at once, and the last one gets its late copy.
+    /// The first `successors_at_once` successors get the round at once, and the last one gets its
+    /// late copy.
     pub(crate) fn broadcast(&mut self, successors_at_once: usize) -> Receivers {
         let Self { id, zone, config, .. } = *self;
         // In a mixed cluster, only members that read the native format forward broadcasts.
@@ -69,7 +72,8 @@ impl Selector<'_> {
             let is_new = record.id != *id && !names.contains(&record.id);
             record.state().is_live() && is_new && reads(record) && is_in(zone, record)
         };
-        // Until a join burst has settled, the partners form no ring. Then each open connection gets the broadcast.
+        // Until a join burst has settled, the partners form no ring. Then each open connection gets
+        // the broadcast.
         let fanout = if self.is_stable() { config.gossip_nodes } else { usize::MAX };
         chosen.extend(if self.has_mesh() {
             self.gossip_partners(fanout, is_other)
@@ -88,7 +92,8 @@ impl Selector<'_> {
         Receivers { now: chosen, late }
     }
 
-    /// Returns the positions of the successors that read the native format, in the own zone and in any zone.
+    /// Returns the positions of the successors that read the native format, in the own zone and in
+    /// any zone.
     pub(crate) fn all_successors(&mut self) -> Vec<usize> {
         let names = self.successors();
         let mut positions = self.positions(&names);
@@ -102,10 +107,11 @@ impl Selector<'_> {
         positions
     }
 
-    /// Returns the next two live members in the order of names, or on the first ring of a mesh. The partners lag behind
-    /// the member table, so they would omit a new member.
+    /// Returns the next two live members in the order of names, or on the first ring of a mesh. The
+    /// partners lag behind the member table, so they would omit a new member.
     ///
-    /// The search reads the whole member table. While members change, it runs at most once per gossip interval.
+    /// The search reads the whole member table. While members change, it runs at most once per
+    /// gossip interval.
     pub(super) fn successors(&mut self) -> Vec<NodeId> {
         let view = self.members.view();
         if let Some(known) = &self.topology.successors {

@@ -1,23 +1,27 @@
-//! The mesh: the few peers with which a node exchanges most packets, if each peer costs a connection.
+//! The mesh: the few peers with which a node exchanges most packets, if each peer costs a
+//! connection.
 //!
-//! A datagram to a new peer costs nothing, but a QUIC or TLS connection costs a handshake and memory at both ends. So
-//! over such a transport, gossip, probes and view requests go to *partners*.
+//! A datagram to a new peer costs nothing, but a QUIC or TLS connection costs a handshake and
+//! memory at both ends. So over such a transport, gossip, probes and view requests go to
+//! *partners*.
 //!
-//! The partners are neighbours on rings. Each ring has all live members, in the order of a hash of their names. Partners
-//! on the first ring are the next two members and the two before this node. On each further ring, they are the next
-//! member and the one before.
+//! The partners are neighbours on rings. Each ring has all live members, in the order of a hash of
+//! their names. Partners on the first ring are the next two members and the two before this node.
+//! On each further ring, they are the next member and the one before.
 //!
-//! - Nodes with the same member table agree on the partners. So both ends use a connection, and it stays open.
+//! - Nodes with the same member table agree on the partners. So both ends use a connection, and it
+//!   stays open.
 //! - Each ring connects all members. So no group of members can be cut off from the others.
 //! - A relay can be chosen that has a connection to the member to probe.
 //!
-//! If most traffic stays in the own zone (see `own_zone`), the rings have the members of this zone only. Two further
-//! partners are in two other zones.
+//! If most traffic stays in the own zone (see `own_zone`), the rings have the members of this zone
+//! only. Two further partners are in two other zones.
 //!
-//! While members join, the tables differ. So a node also treats members as partners that have recently sent packets to
-//! it. From time to time, a packet goes to a random other member. If no other member has the same view for a while, the
-//! node probes all members in turn. This finds dead members whose death the node has missed. A node also probes all
-//! members while some of them use Go's format.
+//! While members join, the tables differ. So a node also treats members as partners that have
+//! recently sent packets to it. From time to time, a packet goes to a random other member. If no
+//! other member has the same view for a while, the node probes all members in turn. This finds dead
+//! members whose death the node has missed. A node also probes all members while some of them use
+//! Go's format.
 //!
 //! Delta syncs, and one in ten periodic push/pulls, can still open a connection to any member.
 
@@ -44,8 +48,8 @@ const RINGS: [((u64, u64), usize); 3] =
     [(digest::RING_KEY, SUCCESSORS), (SECOND_RING_KEY, 1), (key(*b"ring3"), 1)];
 /// Up to this number of live members, all of them are partners.
 const SMALL_CLUSTER: usize = 16;
-/// How long the members must be the same before the partners are computed. A join burst changes them with each new
-/// member.
+/// How long the members must be the same before the partners are computed. A join burst changes
+/// them with each new member.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
 /// The longest time between two computations while members change all the time.
 const MAX_UNSTABLE: Duration = Duration::from_secs(30);
@@ -54,7 +58,8 @@ const CONTACT_FOR: Duration = Duration::from_secs(20);
 const MAX_CONTACTS: usize = 8;
 /// The maximum number of other zones in which a node has a partner.
 const MAX_OTHER_ZONES: usize = 2;
-/// The time without a packet after which a partner is probed. Transports close connections that are idle for 60 s.
+/// The time without a packet after which a partner is probed. Transports close connections that are
+/// idle for 60 s.
 const MAX_IDLE: Duration = Duration::from_secs(45);
 /// The number of probes of partners after which members are reaped.
 const REAP_EVERY: u32 = 10;
@@ -62,8 +67,8 @@ const REAP_EVERY: u32 = 10;
 const RANDOM_EVERY: Duration = Duration::from_secs(10);
 /// One in this many probes goes to any member instead of a partner.
 const RANDOM_PROBES: u32 = 128;
-/// After this number of probe intervals without a confirmed view, a node probes all members in turn. Its partners may
-/// be alive while other members in its table are not.
+/// After this number of probe intervals without a confirmed view, a node probes all members in
+/// turn. Its partners may be alive while other members in its table are not.
 const UNCONFIRMED_PROBES: u32 = 10;
 /// While members join, this many times as many intervals must pass.
 const UNCONFIRMED_WHILE_CHANGING: u32 = 6;
@@ -117,7 +122,8 @@ impl Mesh {
         self.computed.map(|_| &*self.partners)
     }
 
-    /// Lets the partners be computed again, although the members are the same. Their zones may have changed.
+    /// Lets the partners be computed again, although the members are the same. Their zones may have
+    /// changed.
     pub(super) fn compute_again(&mut self) {
         if let Some((view, _)) = &mut self.computed {
             *view = ViewDigest::default();
@@ -144,7 +150,8 @@ impl Selector<'_> {
         self.topology.mesh.is_needed && self.members.live() > SMALL_CLUSTER
     }
 
-    /// Chooses up to `k` partners for gossip that `wanted` accepts, and from time to time another member.
+    /// Chooses up to `k` partners for gossip that `wanted` accepts, and from time to time another
+    /// member.
     pub(super) fn gossip_partners(
         &mut self,
         k: usize,
@@ -152,7 +159,8 @@ impl Selector<'_> {
     ) -> Vec<usize> {
         let mut near = self.partner_positions();
         near.retain(|at| wanted(self.members.at(*at)));
-        // In a join burst, members are reached by delta syncs, and each further connection delays the joins.
+        // In a join burst, members are reached by delta syncs, and each further connection delays
+        // the joins.
         let is_random_due = self.topology.mesh.computed.is_some()
             && self.topology.mesh.random_at.is_none_or(|at| at <= self.now);
 
@@ -170,7 +178,8 @@ impl Selector<'_> {
         chosen
     }
 
-    /// Returns the successors that have joined since the partners were computed. Little gossip reaches them until then.
+    /// Returns the successors that have joined since the partners were computed. Little gossip
+    /// reaches them until then.
     pub(crate) fn future_partners(&mut self) -> Vec<usize> {
         let Some((_, computed_at)) = self.topology.mesh.computed else { return Vec::new() };
         if !self.has_mesh() {
@@ -232,8 +241,8 @@ impl Selector<'_> {
         self.has_mesh() && self.least_used_partner().is_some_and(|(at, _)| is_idle(at))
     }
 
-    /// Returns `false` while the first partners are computed. In a join burst, each new successor would cost a
-    /// connection.
+    /// Returns `false` while the first partners are computed. In a join burst, each new successor
+    /// would cost a connection.
     pub(crate) fn is_stable(&mut self) -> bool {
         if !self.has_mesh() {
             return true;
@@ -244,7 +253,8 @@ impl Selector<'_> {
 
     /// Returns whether no other member has had the same view for a while.
     ///
-    /// While members join, views differ in any case. Further connections would then delay the joins.
+    /// While members join, views differ in any case. Further connections would then delay the
+    /// joins.
     fn may_have_missed_deaths(&self) -> bool {
         let within = self.config.probe_interval * UNCONFIRMED_PROBES;
         let has_changed = self.topology.mesh.seen.is_some_and(|(_, at)| at + within > self.now);
@@ -255,7 +265,8 @@ impl Selector<'_> {
 
     /// Returns whether a node in the mixed format lists a live member that may use Go's format.
     ///
-    /// Only a ping or an ack shows the format. If all partners use Go's, the node would find no other native member.
+    /// Only a ping or an ack shows the format. If all partners use Go's, the node would find no
+    /// other native member.
     fn has_unknown_formats(&self) -> bool {
         let is_unknown =
             |record: &Record| record.state().is_live() && record.node.extensions.is_empty();
@@ -282,7 +293,8 @@ impl Selector<'_> {
 
     /// Computes the partners again if members have changed.
     ///
-    /// A node that has just joined first gets one partner on each ring. The others follow when the members are stable.
+    /// A node that has just joined first gets one partner on each ring. The others follow when the
+    /// members are stable.
     fn compute_partners(&mut self) {
         let view = self.members.view();
         if self.topology.mesh.computed.is_some_and(|(computed, _)| computed == view) {
@@ -304,7 +316,8 @@ impl Selector<'_> {
             self.topology.mesh.computed = Some((view, self.now));
             self.topology.mesh.partners = self.neighbours(self.id, usize::MAX);
             self.topology.mesh.partners.extend(self.neighbours_in_other_zones());
-            // If all nodes started with the first ring, an update would need twice the time to reach half of them.
+            // If all nodes started with the first ring, an update would need twice the time to
+            // reach half of them.
             let places = 0..self.topology.mesh.partners.len().max(1);
             self.topology.mesh.gossip_turn = self.rng.random_range(places);
         } else if live < RINGS.len() {
@@ -336,7 +349,8 @@ impl Selector<'_> {
         found
     }
 
-    /// Returns the next member after this node on the first ring, for each of the nearest other zones.
+    /// Returns the next member after this node on the first ring, for each of the nearest other
+    /// zones.
     fn neighbours_in_other_zones(&self) -> Vec<NodeId> {
         let Some(own) = self.zone else { return Vec::new() };
         let distance = distance_from(self.id, digest::RING_KEY);

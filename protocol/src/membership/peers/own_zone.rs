@@ -1,23 +1,25 @@
 //! Zones: most traffic stays in the own zone, since traffic between zones costs money or time.
 //!
-//! A node announces the name of its zone. If nearly all members do, gossip goes to members of the own zone. Beside it,
-//! an occasional packet goes to a random member of another zone, so that each zone receives about 8 copies of
-//! an update from all other zones together. `zones` chooses the receivers.
+//! A node announces the name of its zone. If nearly all members do, gossip goes to members of the
+//! own zone. Beside it, an occasional packet goes to a random member of another zone, so that each
+//! zone receives about 8 copies of an update from all other zones together. `zones` chooses the
+//! receivers.
 //!
 //! - A node sends an update about itself to two members of each other zone at once.
-//! - *Urgent* updates are suspicions, deaths and refutations. While one waits, each round of gossip also goes to
-//!   another zone. A refutation that is late costs a live member.
-//! - Packets to other zones are written before the others, and do not count towards the retransmit limit. Otherwise
-//!   they would often be empty.
-//! - A tenth of the round robin goes to other zones. After a failed one, all members are probed equally often for a
-//!   while. Zones with one or two members probe, and are probed, as without zones.
-//! - Relays come from the zone of the probed member. If it is another zone than the own one, one relay comes from there,
-//!   one from a third zone, which may reach both, and the others from the own zone. If a zone is cut off, they show that
-//!   this node is not the cause.
+//! - *Urgent* updates are suspicions, deaths and refutations. While one waits, each round of gossip
+//!   also goes to another zone. A refutation that is late costs a live member.
+//! - Packets to other zones are written before the others, and do not count towards the retransmit
+//!   limit. Otherwise they would often be empty.
+//! - A tenth of the round robin goes to other zones. After a failed one, all members are probed
+//!   equally often for a while. Zones with one or two members probe, and are probed, as without
+//!   zones.
+//! - Relays come from the zone of the probed member. If it is another zone than the own one, one
+//!   relay comes from there, one from a third zone, which may reach both, and the others from the
+//!   own zone. If a zone is cut off, they show that this node is not the cause.
 //! - A tenth of the periodic state exchanges go to other zones.
 //!
-//! Without a zone, or while too many members name none, all members are treated alike. Members without a zone count as
-//! members of every zone.
+//! Without a zone, or while too many members name none, all members are treated alike. Members
+//! without a zone count as members of every zone.
 
 use std::time::Instant;
 
@@ -27,11 +29,13 @@ use crate::membership::table::zones::ZoneId;
 use crate::node::{NodeId, Peer};
 use crate::observe::Finding;
 
-/// If more than this part of the members names no zone, all members are treated alike. Gossip by zones would be slower.
+/// If more than this part of the members names no zone, all members are treated alike. Gossip by
+/// zones would be slower.
 const MAX_WITHOUT_ZONE: f64 = 0.05;
 
 impl Membership {
-    /// Returns this node's zone if most traffic stays in it, and `None` if all members are treated alike.
+    /// Returns this node's zone if most traffic stays in it, and `None` if all members are treated
+    /// alike.
     pub(crate) fn active_zone(&self) -> Option<ZoneId> {
         if self.config.zone.is_empty() {
             return None;

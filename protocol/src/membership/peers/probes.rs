@@ -1,7 +1,7 @@
 //! The targets of probes, and their order.
 //!
-//! `ring` has the order of the ring, which all nodes must compute alike. `mesh` has the order of partners, and
-//! `table::members` shuffles the round robin.
+//! `ring` has the order of the ring, which all nodes must compute alike. `mesh` has the order of
+//! partners, and `table::members` shuffles the round robin.
 
 use rand::RngExt;
 
@@ -14,9 +14,11 @@ use crate::node::{NodeId, NodeState};
 const MASS_FAILURE: usize = 2;
 /// The share of the round robin that goes to other zones.
 const CROSSING_PROBES: f64 = 0.1;
-/// The number of probe intervals after a failed probe into another zone in which all members are probed equally often.
+/// The number of probe intervals after a failed probe into another zone in which all members are
+/// probed equally often.
 const ALARM_INTERVALS: u32 = 10;
-/// A smaller zone has too few members to probe itself. So its members probe, and are probed, as without zones.
+/// A smaller zone has too few members to probe itself. So its members probe, and are probed, as
+/// without zones.
 const MIN_PROBING_MEMBERS: usize = 3;
 
 /// The probabilities with which the round robin probes a member of another zone.
@@ -25,14 +27,16 @@ pub(crate) struct Crossing {
     pub(crate) to_large_zone: f64,
 }
 
-/// Reaps members at the end of a round of probes. This changes positions, so the selection decides on the moment.
+/// Reaps members at the end of a round of probes. This changes positions, so the selection decides
+/// on the moment.
 pub(crate) type Reap<'a> = &'a mut dyn FnMut(&mut Members);
 
 impl Selector<'_> {
-    /// Adds the next `width` alive members on the ring to `targets`, and up to `confirmations` suspects. Returns the
-    /// first alive member.
+    /// Adds the next `width` alive members on the ring to `targets`, and up to `confirmations`
+    /// suspects. Returns the first alive member.
     ///
-    /// A suspect is probed by as many of its predecessors as its suspicion needs confirmations, and by one more.
+    /// A suspect is probed by as many of its predecessors as its suspicion needs confirmations, and
+    /// by one more.
     pub(crate) fn ring_probes(
         &mut self,
         width: usize,
@@ -88,7 +92,8 @@ impl Selector<'_> {
 
     /// Returns whether the round robin must continue before its turn.
     ///
-    /// The ring covers all members only while the views agree, and it keeps no connections to other partners open.
+    /// The ring covers all members only while the views agree, and it keeps no connections to other
+    /// partners open.
     pub(crate) fn needs_round_robin(&self) -> bool {
         let differs =
             self.unconfirmed_since.is_some_and(|at| at + self.config.probe_interval <= self.now);
@@ -103,8 +108,9 @@ impl Selector<'_> {
 
     /// Moves on to the next live member of the ring, and returns its position.
     ///
-    /// At the end of the ring, this reaps dead members, shuffles the ring, and starts again. So even in a cluster of
-    /// two, a probe starts at every tick. Returns `None` if no other member is live.
+    /// At the end of the ring, this reaps dead members, shuffles the ring, and starts again. So
+    /// even in a cluster of two, a probe starts at every tick. Returns `None` if no other member is
+    /// live.
     fn next_in_table(&mut self, reap: Reap<'_>) -> Option<usize> {
         let mut has_restarted = false;
         let own_zone = self.zone_of(self.id);
@@ -138,9 +144,11 @@ impl Selector<'_> {
         }
     }
 
-    /// Returns the probabilities with which members of other zones are probed when it is their turn.
+    /// Returns the probabilities with which members of other zones are probed when it is their
+    /// turn.
     ///
-    /// Small zones get as many probes as without zones, and no more. Each further probe would be missing in the own zone.
+    /// Small zones get as many probes as without zones, and no more. Each further probe would be
+    /// missing in the own zone.
     pub(crate) fn crossing_probe_chances(&self) -> Crossing {
         let has_alarm = self.topology.alarm_until.is_some_and(|until| self.now < until);
         let Some(own) = self.zone.filter(|own| !has_alarm && !self.is_small(*own)) else {
@@ -162,7 +170,8 @@ impl Selector<'_> {
         self.members.zones().live(zone) < MIN_PROBING_MEMBERS
     }
 
-    /// Records a failed probe. If it went to another zone, all members are probed equally often for a while.
+    /// Records a failed probe. If it went to another zone, all members are probed equally often for
+    /// a while.
     pub(crate) fn note_failed_probe(&mut self, member: &NodeId) {
         let own = self.zone_of(self.id);
         let is_far = |record: &Record| !record.is_near(own);

@@ -13,8 +13,9 @@ const MIN_RELAYS: usize = 2;
 impl Selector<'_> {
     /// Returns up to `count` relays to a member, the best ones first.
     ///
-    /// With `spares_handshakes`, relays in a mesh that need a new connection only fill the list up to [`MIN_RELAYS`]. A
-    /// handshake costs as many bytes as 25 probes, so the handshakes would dominate the cost of packet loss.
+    /// With `spares_handshakes`, relays in a mesh that need a new connection only fill the list up
+    /// to [`MIN_RELAYS`]. A handshake costs as many bytes as 25 probes, so the handshakes would
+    /// dominate the cost of packet loss.
     pub(crate) fn relays(
         &mut self,
         target: &NodeId,
@@ -30,8 +31,9 @@ impl Selector<'_> {
 
     /// Returns the positions of up to `k` relays to a member.
     ///
-    /// The best ones are partners of both nodes, since both connections exist. Otherwise, one relay is a partner of the
-    /// member, which may be reachable over its own connections only. The others are partners of this node.
+    /// The best ones are partners of both nodes, since both connections exist. Otherwise, one relay
+    /// is a partner of the member, which may be reachable over its own connections only. The others
+    /// are partners of this node.
     fn relays_to(&mut self, member: &NodeId, k: usize, spares_handshakes: bool) -> Vec<usize> {
         let own = self.id.clone();
         let is_relay = |record: &Record| {

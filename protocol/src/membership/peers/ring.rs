@@ -1,8 +1,8 @@
 //! Rings: orders of the members on which all nodes with the same member table agree.
 //!
-//! The *probe ring* is ordered by a hash of the zone, and within a zone by a hash of the name. So one link leads into
-//! each zone, whatever its size. During a mass failure the order ignores zones, so that all members help to probe a
-//! lost zone.
+//! The *probe ring* is ordered by a hash of the zone, and within a zone by a hash of the name. So
+//! one link leads into each zone, whatever its size. During a mass failure the order ignores zones,
+//! so that all members help to probe a lost zone.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ pub(super) struct CachedRing {
 }
 
 impl Selector<'_> {
-    /// Returns at least `count` live members after this node on the probe ring, if there are so many.
+    /// Returns at least `count` live members after this node on the probe ring, if there are so
+    /// many.
     pub(super) fn probe_ring(&mut self, count: usize, is_by_zone: bool) -> Arc<[NodeId]> {
         let view = self.members.view();
         let fits = |ring: &&CachedRing| {
@@ -47,7 +48,8 @@ impl Selector<'_> {
     }
 }
 
-/// Returns a function for the distance from `start` to a name, on the ring of the hashes with this key.
+/// Returns a function for the distance from `start` to a name, on the ring of the hashes with this
+/// key.
 pub(super) fn distance_from(start: &NodeId, key: (u64, u64)) -> impl Fn(&NodeId) -> u64 + use<> {
     let place = move |name: &NodeId| digest::hash(key, name.as_str(), 0);
     let start = place(start);
@@ -80,7 +82,8 @@ mod tests {
     use crate::membership::table::members::{Members, Record, seeded_rng};
     use crate::node::{Node, NodeState};
 
-    /// Returns the next member on the probe ring of node `own`, whose table has its own random order.
+    /// Returns the next member on the probe ring of node `own`, whose table has its own random
+    /// order.
     fn successor(names: &[NodeId], own: usize) -> NodeId {
         let now = Instant::now();
         let config = Config::lan();

@@ -11,11 +11,13 @@ use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
 use crate::node::{NodeId, NodeState};
 
-/// The share of the periodic state exchanges that may go to any member. The others stay in the own zone and in the mesh.
+/// The share of the periodic state exchanges that may go to any member. The others stay in the own
+/// zone and in the mesh.
 const UNRESTRICTED_EXCHANGES: f64 = 0.1;
 /// The number of members that a node watches.
 const WATCHED: usize = 3;
-/// The maximum number of members of other zones that watch one member. This protects the members of small zones.
+/// The maximum number of members of other zones that watch one member. This protects the members of
+/// small zones.
 const MAX_FAR_WATCHERS: usize = 32;
 
 impl Selector<'_> {
@@ -65,7 +67,8 @@ impl Selector<'_> {
         watched
     }
 
-    /// Chooses up to `count` witnesses for the crash of a member, without those that have already reported.
+    /// Chooses up to `count` witnesses for the crash of a member, without those that have already
+    /// reported.
     pub(crate) fn witnesses(
         &mut self,
         member: &NodeId,

@@ -11,12 +11,13 @@ use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
 use crate::node::NodeState;
 
-/// The number of copies of an update that a zone receives from all other zones together. With three copies and 5 % loss,
-/// some updates reach a zone only by a state exchange.
+/// The number of copies of an update that a zone receives from all other zones together. With three
+/// copies and 5 % loss, some updates reach a zone only by a state exchange.
 const COPIES: f64 = 8.0;
 /// The number of packets with which a zone gets an update at once. One of them may be lost.
 const COPIES_AT_ONCE: usize = 2;
-/// The maximum number of zones that get an update at once. In clusters of many small zones, the others get it from there.
+/// The maximum number of zones that get an update at once. In clusters of many small zones, the
+/// others get it from there.
 const MAX_ZONES_AT_ONCE: usize = 16;
 
 impl Selector<'_> {
@@ -54,7 +55,8 @@ impl Selector<'_> {
 
     /// Chooses receivers of user broadcasts.
     ///
-    /// All forwarding members together send each zone about [`COPIES`], if each of them calls this that many `times`.
+    /// All forwarding members together send each zone about [`COPIES`], if each of them calls this
+    /// that many `times`.
     pub(crate) fn broadcast_across_zones(&mut self, is_author: bool, times: u32) -> Vec<usize> {
         if is_author {
             return self.in_each_zone();
@@ -88,14 +90,16 @@ impl Selector<'_> {
         if self.rng.random::<f64>() < chance { self.member_in(zone) } else { None }
     }
 
-    /// Returns a member of a zone, if possible an alive one. Suspects may be healthy, so their zone is not skipped.
+    /// Returns a member of a zone, if possible an alive one. Suspects may be healthy, so their zone
+    /// is not skipped.
     fn member_in(&mut self, zone: ZoneId) -> Option<usize> {
         [NodeState::Alive, NodeState::Suspect].into_iter().find_map(|state| {
             self.one_member(|record| record.state() == state && record.zone() == zone)
         })
     }
 
-    /// Returns a random member that `wanted` accepts. With a mesh, it is a partner or else always the same member.
+    /// Returns a random member that `wanted` accepts. With a mesh, it is a partner or else always
+    /// the same member.
     pub(super) fn one_member(&mut self, wanted: impl Fn(&Record) -> bool) -> Option<usize> {
         if !self.has_mesh() {
             return self.members.random(1, self.rng, wanted).pop();
@@ -109,7 +113,8 @@ impl Selector<'_> {
 
     /// Returns the zones to which this node forwards, and for how many zones each of them stands.
     ///
-    /// With a mesh, these are the zones of the partners. Other members have partners in the remaining zones.
+    /// With a mesh, these are the zones of the partners. Other members have partners in the
+    /// remaining zones.
     fn forwarding_zones(&mut self, own: ZoneId) -> (Vec<ZoneId>, f64) {
         let all = self.other_zones(own, usize::MAX);
         if !self.has_mesh() {
@@ -127,7 +132,8 @@ impl Selector<'_> {
 
     /// Returns the members of the probe ring that must get each broadcast.
     ///
-    /// A member without a zone does not forward along the ring of a zone. So the whole probe ring replaces these rings.
+    /// A member without a zone does not forward along the ring of a zone. So the whole probe ring
+    /// replaces these rings.
     pub(super) fn successors_in_any_zone(&mut self, count: usize) -> Vec<usize> {
         let zones = self.members.zones();
         let with_zone: usize = zones.with_live().map(|zone| zones.live(zone)).sum();
@@ -138,7 +144,8 @@ impl Selector<'_> {
         self.positions(ring.iter().take(count))
     }
 
-    /// Returns those of the next members on the probe ring that are in another zone. These links reach every zone.
+    /// Returns those of the next members on the probe ring that are in another zone. These links
+    /// reach every zone.
     fn successors_in_other_zones(&mut self, count: usize) -> Vec<usize> {
         if self.members.zones().with_live().next().is_none() {
             return Vec::new();
@@ -150,7 +157,8 @@ impl Selector<'_> {
         next
     }
 
-    /// Chooses receivers of suspicions, deaths and refutations. A zone receives in proportion to its size.
+    /// Chooses receivers of suspicions, deaths and refutations. A zone receives in proportion to
+    /// its size.
     pub(crate) fn urgent_across_zones(&mut self) -> Vec<usize> {
         let Some(own) = self.zone else { return Vec::new() };
         let mut chosen = self.successors_in_other_zones(1);

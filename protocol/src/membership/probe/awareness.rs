@@ -1,11 +1,11 @@
 //! Local health awareness: the health score of this node (Lifeguard §IV-A; Go `awareness`).
 //!
-//! Missed acks and nacks raise the score, and so does each refutation. Successful probes lower it. A degraded node
-//! (score above 0) multiplies its probe interval by `score + 1`, so that other members get more time. The score is
-//! always below `awareness_max_multiplier`.
+//! Missed acks and nacks raise the score, and so does each refutation. Successful probes lower it.
+//! A degraded node (score above 0) multiplies its probe interval by `score + 1`, so that other
+//! members get more time. The score is always below `awareness_max_multiplier`.
 //!
-//! In Go, a slow ack lowers the score too. Here the score stays at the value whose interval fits the round trip, since
-//! otherwise every few probes would fail on a slow network.
+//! In Go, a slow ack lowers the score too. Here the score stays at the value whose interval fits
+//! the round trip, since otherwise every few probes would fail on a slow network.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! The recent failed probes and lost pings. `judge` decides from them whether a probe is repeated.
 //!
-//! After a probe of a running member has failed, a node needs one more failed probe for a suspicion, for
-//! `RECENT_INTERVALS`. With LAN settings, a host that is lost in that time is suspected within 3.5 s.
+//! After a probe of a running member has failed, a node needs one more failed probe for a
+//! suspicion, for `RECENT_INTERVALS`. With LAN settings, a host that is lost in that time is
+//! suspected within 3.5 s.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use crate::node::NodeId;
 
 /// The number of probe intervals for which a failed probe or a lost ping counts as recent.
 const RECENT_INTERVALS: u32 = 10;
-/// The maximum number of members whose failed probes are stored. It exceeds the number of probes in a round.
+/// The maximum number of members whose failed probes are stored. It exceeds the number of probes in
+/// a round.
 const MAX_MEMBERS: usize = 32;
 
 #[derive(Debug)]
@@ -34,7 +36,8 @@ impl Failures {
         self.probes.iter().any(|failure| failure.member == *member && now < failure.recent_until)
     }
 
-    /// Returns whether a recent silence has proved wrong, because its member has answered or refuted since.
+    /// Returns whether a recent silence has proved wrong, because its member has answered or
+    /// refuted since.
     pub(super) fn has_false_alarm(&self, now: Instant) -> bool {
         Some(now) < self.false_alarm_until
     }
@@ -61,7 +64,8 @@ impl Failures {
         }
     }
 
-    /// Stores a failed probe, and returns the number of them since the member's last answer or refutation.
+    /// Stores a failed probe, and returns the number of them since the member's last answer or
+    /// refutation.
     pub(super) fn note_failure(
         &mut self,
         member: NodeId,

@@ -1,7 +1,7 @@
 //! The verdict on a probe without an answer. The [parent module](super) gives the reasons.
 
-/// The number of failed probes in a row that a suspicion needs, if other packets are lost too. Each point of the health
-/// score adds one, since a degraded node is probably the cause.
+/// The number of failed probes in a row that a suspicion needs, if other packets are lost too. Each
+/// point of the health score adds one, since a degraded node is probably the cause.
 const PROBES_IF_LOSSY: u32 = 3;
 
 /// The circumstances of a probe without an answer.
@@ -9,13 +9,16 @@ const PROBES_IF_LOSSY: u32 = 3;
 pub(super) struct Silence {
     /// Whether another node has answered meanwhile.
     pub(super) had_answer: bool,
-    /// Whether the silence counts: another node has answered, or this node does not wait for that (see `isolation`).
+    /// Whether the silence counts: another node has answered, or this node does not wait for that
+    /// (see `isolation`).
     pub(super) is_trusted: bool,
     /// The health score, or 0 if contact checks have shown that this node is not the cause.
     pub(super) health_score: u32,
-    /// Whether the contact check of this probe was answered. Where only streams pass, an exchange replaces it.
+    /// Whether the contact check of this probe was answered. Where only streams pass, an exchange
+    /// replaces it.
     pub(super) has_contact: bool,
-    /// Whether this node is not [steady](crate::Member::is_steady), and a packet has answered it during the probe.
+    /// Whether this node is not [steady](crate::Member::is_steady), and a packet has answered it
+    /// during the probe.
     pub(super) has_bad_link: bool,
     /// The number of relays that were asked for a nack.
     pub(super) relays: u32,
@@ -23,10 +26,11 @@ pub(super) struct Silence {
     pub(super) silent_relays: u32,
     /// The number of failed probes of the member in a row, including this one.
     pub(super) in_a_row: u32,
-    /// Whether a recent ping or probe got no answer from a running member. A short pause or packet loss can cause that
-    /// again, so a suspicion needs one more failed probe.
+    /// Whether a recent ping or probe got no answer from a running member. A short pause or packet
+    /// loss can cause that again, so a suspicion needs one more failed probe.
     pub(super) had_false_alarm: bool,
-    /// Whether the next round can probe the member again. That needs ring probes, and a member that is not suspect.
+    /// Whether the next round can probe the member again. That needs ring probes, and a member that
+    /// is not suspect.
     pub(super) can_repeat: bool,
     pub(super) has_mass_failure: bool,
 }
@@ -42,8 +46,8 @@ pub(super) enum Verdict {
 /// Returns the verdict, and the change of this node's health score.
 pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     let caution = u32::from(silence.had_false_alarm);
-    // A flapping link can lose all packets of any number of probes in a row, and carry other answers in between. So no
-    // number of such probes is enough for a suspicion.
+    // A flapping link can lose all packets of any number of probes in a row, and carry other
+    // answers in between. So no number of such probes is enough for a suspicion.
     let all_relays_are_silent = silence.silent_relays == silence.relays;
     let blames_own_link = silence.has_bad_link && !silence.has_contact && all_relays_are_silent;
     let needed = match silence {

@@ -1,7 +1,7 @@
 //! Detects that this host has too little CPU time, so that a node adds less to its load.
 //!
-//! On an overloaded host, packets wait longer and longer, until probes fail. Failed probes then cause further packets
-//! and connections. So the protocol adapts to the lateness of its timers:
+//! On an overloaded host, packets wait longer and longer, until probes fail. Failed probes then
+//! cause further packets and connections. So the protocol adapts to the lateness of its timers:
 //!
 //! - Gossip waits after each late timer. Fewer packets then carry more updates each.
 //! - Probes get more time, since the answer may already wait on this host.
@@ -48,8 +48,8 @@ impl Load {
         self.lateness(now) >= OVERLOADED
     }
 
-    /// Returns how long gossip waits after a timer, and by how much a probe is extended. Without an overload, this is
-    /// zero.
+    /// Returns how long gossip waits after a timer, and by how much a probe is extended. Without an
+    /// overload, this is zero.
     pub(crate) fn delay(&self, now: Instant) -> Duration {
         if self.is_high(now) { self.lateness * DELAY_PER_LATENESS } else { Duration::ZERO }
     }

@@ -1,8 +1,8 @@
 //! Failure detection: probes, the other pings, and the health of this node.
 //!
-//! [`Prober`] owns the running probes and their schedule, the waiting pings, the health score, and the signs of
-//! isolation and overload. Invariant: each probe and each waiting ping has a sequence number of its own, and an armed
-//! timer that ends it.
+//! [`Prober`] owns the running probes and their schedule, the waiting pings, the health score, and
+//! the signs of isolation and overload. Invariant: each probe and each waiting ping has a sequence
+//! number of its own, and an armed timer that ends it.
 //!
 //! | module | content |
 //! |---|---|
@@ -14,7 +14,8 @@
 //! | `isolation` | no suspicion and no death while no member answers |
 //! | `awareness`, `load` | the health score, and signs that this host is overloaded |
 //!
-//! All mechanisms beyond SWIM and Lifeguard serve one rule: *silence counts only if an answer could have arrived*.
+//! All mechanisms beyond SWIM and Lifeguard serve one rule: *silence counts only if an answer could
+//! have arrived*.
 //!
 //! | mechanism | it exists because |
 //! |---|---|
@@ -110,7 +111,8 @@ impl Prober {
         self.load.delay(now)
     }
 
-    /// Ends the delay of gossip, because an urgent update must be sent. Returns whether there was a delay.
+    /// Ends the delay of gossip, because an urgent update must be sent. Returns whether there was a
+    /// delay.
     pub(crate) fn end_overload(&mut self, now: Instant) -> bool {
         let was_overloaded = self.load.is_high(now);
         if was_overloaded {
@@ -123,8 +125,8 @@ impl Prober {
 impl Membership {
     /// Returns the health score whose probe interval fits a network with this round trip.
     ///
-    /// The network is slow if the answer to a contact check misses the normal interval. The score then also leaves time
-    /// for the nacks of relays.
+    /// The network is slow if the answer to a contact check misses the normal interval. The score
+    /// then also leaves time for the nacks of relays.
     fn score_for(&self, rtt: Duration) -> u32 {
         let Config { probe_interval, probe_timeout, .. } = self.config;
         if rtt + probe_timeout < probe_interval {

@@ -44,10 +44,11 @@ pub(crate) enum Purpose {
     Seed,
     /// It checks whether members list another process with this node's name. See `twin`.
     Twin,
-    /// It checks whether a member is alive whose stream was closed. The answer goes to the member that asked, with the
-    /// incarnation. `left` is the number of repetitions.
+    /// It checks whether a member is alive whose stream was closed. The answer goes to the member
+    /// that asked, with the incarnation. `left` is the number of repetitions.
     LifeSign { asker: Option<(Peer, u32)>, left: u32 },
-    /// It checks whether the owner of a claimed name answers. `left` is the number of pings that may follow.
+    /// It checks whether the owner of a claimed name answers. `left` is the number of pings that
+    /// may follow.
     Owner { claim: Option<Box<Node>>, left: u32 },
 }
 
@@ -127,7 +128,8 @@ impl Prober {
         from.name.as_ref().is_none_or(|verified| *verified == name).then_some(name)
     }
 
-    /// Counts a repetition of a request for a life sign. Returns its target, unless no repetition is left.
+    /// Counts a repetition of a request for a life sign. Returns its target, unless no repetition
+    /// is left.
     pub(crate) fn repeat_ping(&mut self, sequence: u32) -> Option<Peer> {
         let ping = self.pending_pings.get_mut(&sequence)?;
         let Purpose::LifeSign { left, .. } = &mut ping.purpose else { return None };
@@ -147,8 +149,8 @@ impl Prober {
 }
 
 impl Membership {
-    /// Sends a ping outside of the running probe, and returns its sequence number. `suspected_at` is the incarnation
-    /// that the target should refute.
+    /// Sends a ping outside of the running probe, and returns its sequence number. `suspected_at`
+    /// is the incarnation that the target should refute.
     pub(crate) fn send_ping(
         &mut self,
         to: Peer,
@@ -167,10 +169,11 @@ impl Membership {
         let sequence =
             self.prober.add_ping(to.clone(), purpose, (self.clock, expiry), &mut self.timers);
 
-        // Such a ping carries no updates. Otherwise one target could use up many transmissions of an update.
+        // Such a ping carries no updates. Otherwise one target could use up many transmissions of
+        // an update.
         let piggyback = suspected_at.is_none() && !is_check;
-        // A member that may have returned may read either format. A ping is sent in each, since no second attempt
-        // follows.
+        // A member that may have returned may read either format. A ping is sent in each, since no
+        // second attempt follows.
         let dialect = self.dialect_for(&to);
         let other = if suspected_at.is_some() { self.other_dialect(dialect) } else { None };
 
@@ -293,8 +296,8 @@ impl Membership {
 
     /// Returns whether a packet comes from the expected peer.
     ///
-    /// If the transport has verified the sender's name, the name decides. Otherwise the address decides, unless
-    /// [`verify_ack_source`](crate::Config::verify_ack_source) is off.
+    /// If the transport has verified the sender's name, the name decides. Otherwise the address
+    /// decides, unless [`verify_ack_source`](crate::Config::verify_ack_source) is off.
     pub(super) fn is_from(&self, from: &Peer, asked: &Peer) -> bool {
         match (&from.name, &asked.name) {
             (Some(verified), Some(asked)) => verified == asked,

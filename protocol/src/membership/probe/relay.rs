@@ -1,15 +1,16 @@
 //! Pings for other nodes, and answers to pings (SWIM §3.1; nacks: Lifeguard §IV-A; Go `handlePing`,
 //! `handleIndirectPing`).
 //!
-//! - Answers go to the source of the packet, or to the address of a known member. The number of answers to a packet is
-//!   limited by its size.
+//! - Answers go to the source of the packet, or to the address of a known member. The number of
+//!   answers to a packet is limited by its size.
 //! - Pings are relayed to members only, and only a limited number at a time.
 //!
 //! Two differences from Go:
 //!
-//! - A relay sends its nack after 80 % of `probe_timeout`, as in the paper. If the probe has less time left after its
-//!   direct ping, the relay uses 80 % of that. So the nack arrives before the probe ends. Go waits for the whole
-//!   `probe_timeout`, which is always too late at a healthy node.
+//! - A relay sends its nack after 80 % of `probe_timeout`, as in the paper. If the probe has less
+//!   time left after its direct ping, the relay uses 80 % of that. So the nack arrives before the
+//!   probe ends. Go waits for the whole `probe_timeout`, which is always too late at a healthy
+//!   node.
 //! - The payload of an ack goes to members only.
 
 use std::time::{Duration, Instant};
@@ -87,8 +88,8 @@ impl Membership {
 
     /// Rejects a ping for a member that had this address earlier.
     ///
-    /// A nack from the pinged address itself shows that another member is here now. Go nodes expect nacks from relays
-    /// only, so they get none.
+    /// A nack from the pinged address itself shows that another member is here now. Go nodes expect
+    /// nacks from relays only, so they get none.
     fn refuse_ping(&mut self, from: &Peer, sequence: u32, received: &mut Received) {
         let dialect = received.dialect;
         if dialect == Dialect::Native && self.take_answer(received) {
@@ -143,8 +144,8 @@ impl Membership {
 
     /// Returns how long a relay waits before it sends a nack.
     ///
-    /// The probing node asks relays after the timeout of its direct ping, and counts the nacks at the end of its probe
-    /// interval. The relay assumes that both nodes have the same intervals.
+    /// The probing node asks relays after the timeout of its direct ping, and counts the nacks at
+    /// the end of its probe interval. The relay assumes that both nodes have the same intervals.
     fn nack_delay(&self) -> Duration {
         let interval = self.config.probe_interval;
         let timeout = self.config.probe_timeout;
@@ -161,8 +162,8 @@ impl Membership {
 
     /// Checks a ping that arrived over a stream. Returns whether to answer with an ack.
     ///
-    /// `node` is the pinged name, and `source` the name that the sender gives. A ping for another node or with a
-    /// false name gets no ack.
+    /// `node` is the pinged name, and `source` the name that the sender gives. A ping for another
+    /// node or with a false name gets no ack.
     pub fn handle_stream_ping(
         &mut self,
         from: &Peer,
@@ -180,11 +181,12 @@ impl Membership {
 
     /// Returns the address for the answer to a ping, and whether the address belongs to a member.
     ///
-    /// A ping contains the sender's name and address. If both belong to a member or to a reaped member, the answer goes
-    /// to that address. Otherwise it goes to the source of the packet.
+    /// A ping contains the sender's name and address. If both belong to a member or to a reaped
+    /// member, the answer goes to that address. Otherwise it goes to the source of the packet.
     ///
-    /// The answer always uses the IP version of the packet. A node with both versions expects the answer from the
-    /// address that it has pinged. This node can send from that address only with the same version.
+    /// The answer always uses the IP version of the packet. A node with both versions expects the
+    /// answer from the address that it has pinged. This node can send from that address only with
+    /// the same version.
     pub(crate) fn answer_address(
         &self,
         from: &Peer,

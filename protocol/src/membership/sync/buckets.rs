@@ -1,16 +1,16 @@
 //! Finds the records that differ between two nodes, for delta sync.
 //!
-//! Each sync has a random salt. A hash of the salt and a member's name puts the member into a bucket `p`, and gives it
-//! a *mark* of 15 bits. A second hash `s` of the salt also covers the member's incarnation. The digest of a bucket is
-//! the sum of these hashes:
+//! Each sync has a random salt. A hash of the salt and a member's name puts the member into a
+//! bucket `p`, and gives it a *mark* of 15 bits. A second hash `s` of the salt also covers the
+//! member's incarnation. The digest of a bucket is the sum of these hashes:
 //!
 //! ```text
 //! digest of bucket i = Σ s(x) mod 2^16  over the live members x with p(x) = i
 //! ```
 //!
-//! Equal buckets have equal digests. Different buckets have equal digests only once in 2^16 cases. For the buckets with
-//! different digests, the nodes compare the marks of the members. The next sync uses a new salt, and finds the
-//! differences that a collision hid.
+//! Equal buckets have equal digests. Different buckets have equal digests only once in 2^16 cases.
+//! For the buckets with different digests, the nodes compare the marks of the members. The next
+//! sync uses a new salt, and finds the differences that a collision hid.
 
 use std::sync::Arc;
 
@@ -22,12 +22,13 @@ use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::wire::stream::{RemoteRecord, SnapshotRecord};
 use crate::wire::sync::{self, Digests, Listing, MAX_MARK, MAX_ORDER, Mark, Partitioning};
 
-/// The minimum size of a member in a listing, in bytes. A listing has the marks of all members in some buckets.
+/// The minimum size of a member in a listing, in bytes. A listing has the marks of all members in
+/// some buckets.
 const MARK_BYTES: usize = 2;
 /// The intended average number of members in a bucket.
 const BUCKET_MEMBERS: usize = 4;
-/// The second halves of the hash keys: for a member's bucket and mark, and for the digest of a bucket. The salt is the
-/// first half.
+/// The second halves of the hash keys: for a member's bucket and mark, and for the digest of a
+/// bucket. The salt is the first half.
 const PLACE_KEY: u64 = 1;
 const STATE_KEY: u64 = 2;
 
@@ -36,28 +37,30 @@ const STATE_KEY: u64 = 2;
 pub(crate) struct Difference {
     /// Records that the peer lacks, or has at a lower incarnation.
     pub(crate) records: Vec<SnapshotRecord>,
-    /// Listed members that this node lacks, or has at a lower incarnation. Each bucket has a flag for each listed
-    /// member.
+    /// Listed members that this node lacks, or has at a lower incarnation. Each bucket has a flag
+    /// for each listed member.
     pub(crate) wanted: Vec<(u16, Vec<bool>)>,
     pub(crate) wanted_count: usize,
 }
 
-/// The members of some buckets, in the order of a listing. Each member has its mark and its position in the member
-/// table.
+/// The members of some buckets, in the order of a listing. Each member has its mark and its
+/// position in the member table.
 type Buckets = SortedMap<u16, Vec<(Mark, usize)>>;
 
-/// Returns the base-2 logarithm of the number of buckets. Each bucket then has about [`BUCKET_MEMBERS`] members.
+/// Returns the base-2 logarithm of the number of buckets. Each bucket then has about
+/// [`BUCKET_MEMBERS`] members.
 pub(crate) fn order_for(members: usize) -> u8 {
     let buckets = (members / BUCKET_MEMBERS).max(2).next_power_of_two();
     u8::try_from(buckets.ilog2()).unwrap_or(MAX_ORDER).min(MAX_ORDER)
 }
 
 impl Membership {
-    /// Compares a peer's listing with this node's members. `shown` has the bucket digests that this node sent to the
-    /// peer.
+    /// Compares a peer's listing with this node's members. `shown` has the bucket digests that this
+    /// node sent to the peer.
     ///
-    /// Two members of one bucket may have the same mark. They are then matched by their order, which can be wrong. So
-    /// this sync may send too many or too few records, and the next one corrects that.
+    /// Two members of one bucket may have the same mark. They are then matched by their order,
+    /// which can be wrong. So this sync may send too many or too few records, and the next one
+    /// corrects that.
     pub(super) fn difference(&self, listing: &Listing, shown: &[u16]) -> Difference {
         let listed: SortedMap<u16, &[Mark]> =
             listing.buckets.iter().map(|(bucket, marks)| (*bucket, marks.as_slice())).collect();
@@ -84,9 +87,9 @@ impl Membership {
                     places[place] = true;
                     continue;
                 };
-                // A listing has only the lowest 8 bits of an incarnation. Two incarnations normally differ by less than
-                // 128, so the sign of their difference shows the newer one. If it is wrong, the node that receives the
-                // older record answers with the newer one.
+                // A listing has only the lowest 8 bits of an incarnation. Two incarnations normally
+                // differ by less than 128, so the sign of their difference shows the newer one. If
+                // it is wrong, the node that receives the older record answers with the newer one.
                 match our.incarnation.wrapping_sub(their.incarnation) as i8 {
                     0 => {}
                     1.. => difference.records.push(self.snapshot(*position)),
@@ -113,8 +116,8 @@ impl Membership {
         difference
     }
 
-    /// Returns the members of the buckets whose digests differ from the peer's. Returns `None` if their listing would
-    /// exceed `most_bytes`.
+    /// Returns the members of the buckets whose digests differ from the peer's. Returns `None` if
+    /// their listing would exceed `most_bytes`.
     pub(super) fn differing(
         &self,
         theirs: &Digests,
@@ -154,8 +157,8 @@ impl Membership {
         records
     }
 
-    /// Returns this node's records that override the received ones. The peer lists these members as live, but here they
-    /// are dead, left or reaped, or have a higher incarnation.
+    /// Returns this node's records that override the received ones. The peer lists these members as
+    /// live, but here they are dead, left or reaped, or have a higher incarnation.
     pub(super) fn newer_records(&self, records: &[RemoteRecord]) -> Vec<SnapshotRecord> {
         let live = || records.iter().filter(|theirs| theirs.state.is_live());
         let newer = |theirs: &RemoteRecord| {
@@ -171,10 +174,11 @@ impl Membership {
         newer.chain(reaped.into_values()).collect()
     }
 
-    /// Returns the death of a reaped member whose record this node rejects, and which has not refuted when asked.
+    /// Returns the death of a reaped member whose record this node rejects, and which has not
+    /// refuted when asked.
     ///
-    /// With a mesh, the peer may never probe this member. A leave is reported as a death too, so that the peer verifies
-    /// it: the record may belong to a restarted process.
+    /// With a mesh, the peer may never probe this member. A leave is reported as a death too, so
+    /// that the peer verifies it: the record may belong to a restarted process.
     fn reaped(&self, theirs: &RemoteRecord) -> Option<SnapshotRecord> {
         let tombstones = self.members.tombstones();
         let tombstone = tombstones.get(theirs.node.id.as_str())?;
@@ -240,7 +244,8 @@ impl Membership {
         digests
     }
 
-    /// Returns the members of the buckets that `of` accepts. Returns `None` if there are more than `most` members.
+    /// Returns the members of the buckets that `of` accepts. Returns `None` if there are more than
+    /// `most` members.
     fn bucket_members(
         &self,
         partitioning: Partitioning,

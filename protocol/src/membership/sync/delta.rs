@@ -1,16 +1,18 @@
-//! The steps of a delta sync: two nodes find the records that differ, and exchange them. [`schedule`](super::schedule)
-//! decides when it starts.
+//! The steps of a delta sync: two nodes find the records that differ, and exchange them.
+//! [`schedule`](super::schedule) decides when it starts.
 //!
 //! 1. The nodes compare digests of *buckets*, which are small groups of members.
 //! 2. For the buckets that differ, one node lists the members by short marks.
 //! 3. Each node sends the records that the other one lacks, or has at a lower incarnation.
 //!
-//! Each step goes by packet if it fits, and over a stream otherwise. Afterwards, both nodes have the same live members,
-//! except for records that a node rejects. If a received member is dead or reaped at a node, the node answers with
-//! the death. The other node treats this as a suspicion, as in a push/pull.
+//! Each step goes by packet if it fits, and over a stream otherwise. Afterwards, both nodes have
+//! the same live members, except for records that a node rejects. If a received member is dead or
+//! reaped at a node, the node answers with the death. The other node treats this as a suspicion, as
+//! in a push/pull.
 //!
-//! The cost depends on the difference, and hardly on the size of the cluster. Let `D` be the records that differ, `n`
-//! the number of members, and `b = 2^⌈log₂ n/4⌉ ≤ 2048` the number of buckets. Both nodes together send about
+//! The cost depends on the difference, and hardly on the size of the cluster. Let `D` be the
+//! records that differ, `n` the number of members, and `b = 2^⌈log₂ n/4⌉ ≤ 2048` the number of
+//! buckets. Both nodes together send about
 //!
 //! ```text
 //! 2 b  +  2 |members of buckets with a record in D|  +  records of D   bytes
@@ -20,7 +22,8 @@
 //!
 //! A sync always ends, since each step is accepted once, and only from the member that was asked.
 //! [`steps_per_second`] limits the work for other nodes. One step has at most
-//! [`max_members`](crate::Config::max_members) records or marks, and its memory counts towards the limit for streams.
+//! [`max_members`](crate::Config::max_members) records or marks, and its memory counts towards the
+//! limit for streams.
 
 use std::time::Instant;
 
@@ -40,9 +43,11 @@ use crate::stats::DropReason;
 use crate::wire::stream::RemoteState;
 use crate::wire::sync::{self, Listing, Partitioning, Records, SyncBody, SyncStep};
 
-/// The maximum number of steps that a node answers per second: for members, and for non-members over streams.
+/// The maximum number of steps that a node answers per second: for members, and for non-members
+/// over streams.
 const MAX_SERVED_PER_SECOND: (u32, u32) = (64, 16);
-/// The cluster size up to which the full rate applies. A step costs one or two hashes for each member.
+/// The cluster size up to which the full rate applies. A step costs one or two hashes for each
+/// member.
 const FULL_RATE_MEMBERS: usize = 4096;
 /// A sync is soon followed by another one if more than one in this many members differed.
 const MUCH: usize = 64;
@@ -75,7 +80,8 @@ impl Running {
     }
 }
 
-/// Returns the maximum rate of steps in a cluster of `n` members. Small clusters have the rate `most`.
+/// Returns the maximum rate of steps in a cluster of `n` members. Small clusters have the rate
+/// `most`.
 fn steps_per_second(most: u32, n: usize) -> u32 {
     let scaled = most as usize * FULL_RATE_MEMBERS / n.max(FULL_RATE_MEMBERS);
     u32::try_from(scaled).unwrap_or(most).max(2)
@@ -203,7 +209,8 @@ impl Membership {
 
         let fits = body.len() <= self.largest_sync_body_bytes();
         if running.by_packet && fits && wanted_count == 0 {
-            // No answer is needed. If the packet is lost, the digests still differ and start another sync.
+            // No answer is needed. If the packet is lost, the digests still differ and start
+            // another sync.
             let to = running.peer.clone();
             self.send_later(Outgoing::Sync { to, body: body.into() });
             return self.sync_ended(running, true, now);
@@ -310,8 +317,8 @@ impl Membership {
     /// Answers a step of a delta sync that arrived over a stream.
     ///
     /// # Errors
-    /// Fails if this node has left, does not use delta sync, or has reached its limit of steps per second. Also fails
-    /// if the step is malformed or is not a request. Send the error to the peer.
+    /// Fails if this node has left, does not use delta sync, or has reached its limit of steps per
+    /// second. Also fails if the step is malformed or is not a request. Send the error to the peer.
     pub fn serve_sync(
         &mut self,
         peer: &Peer,
@@ -364,8 +371,8 @@ impl Membership {
         Ok(answer.unwrap_or_default().into())
     }
 
-    /// Returns whether a stream comes from a live member. Without a verified name, the IP address decides, since a
-    /// stream may come from any port.
+    /// Returns whether a stream comes from a live member. Without a verified name, the IP address
+    /// decides, since a stream may come from any port.
     pub(crate) fn is_at_a_members(&self, peer: &Peer) -> bool {
         match &peer.name {
             Some(_) => self.is_live(peer),
@@ -374,7 +381,8 @@ impl Membership {
         }
     }
 
-    /// Returns the answer to a step, in at most `most` bytes. Returns `None` if no answer is needed.
+    /// Returns the answer to a step, in at most `most` bytes. Returns `None` if no answer is
+    /// needed.
     fn serve_step(
         &mut self,
         peer: &Peer,
@@ -442,8 +450,8 @@ impl Membership {
     }
 
     fn largest_sync_body_bytes(&self) -> usize {
-        // The kind and length of the step. Before the step, the packet has a view digest with its kind, length, flags
-        // and name length.
+        // The kind and length of the step. Before the step, the packet has a view digest with its
+        // kind, length, flags and name length.
         const BESIDE: usize = 1 + 3 + 1 + 2 + 8 + 1 + 3;
         self.io.largest_part_bytes().saturating_sub(BESIDE + self.local.id().as_str().len())
     }

@@ -17,8 +17,8 @@ use crate::wire::stream::{Held, RemoteRecord, RemoteState};
 
 /// Records that are merged before other work continues.
 const SLICE_RECORDS: usize = 256;
-/// The largest cluster in which a joiner forwards records of its seed. In a larger mass join, the packets of gossip are
-/// full, and delta sync completes the tables at a lower cost.
+/// The largest cluster in which a joiner forwards records of its seed. In a larger mass join, the
+/// packets of gossip are full, and delta sync completes the tables at a lower cost.
 const FORWARDS_UP_TO_MEMBERS: usize = 64;
 
 /// The origin of a state.
@@ -43,13 +43,15 @@ pub(crate) struct Merge {
     peer: Peer,
     /// The sender's name, as the state gives it.
     from: Option<NodeId>,
-    /// Whether the transport has verified the peer's name. If not, it is the name that this node asked for.
+    /// Whether the transport has verified the peer's name. If not, it is the name that this node
+    /// asked for.
     verified: bool,
     records: VecDeque<RemoteRecord>,
     user_state: Bytes,
     total: usize,
-    /// Whether this node joins without members. The cluster has most of the seed's records then, so this node
-    /// forwards at most those that it also [receives by gossip](Membership::forward_seed_record).
+    /// Whether this node joins without members. The cluster has most of the seed's records then, so
+    /// this node forwards at most those that it also
+    /// [receives by gossip](Membership::forward_seed_record).
     is_quiet: bool,
     _held: Held,
 }
@@ -151,8 +153,9 @@ impl Membership {
         }
     }
 
-    /// Forwards a record from the seed's table when its announcement arrives by gossip. Gossip shows that the record is
-    /// new, so other members may lack it. Does nothing above [`FORWARDS_UP_TO_MEMBERS`].
+    /// Forwards a record from the seed's table when its announcement arrives by gossip. Gossip
+    /// shows that the record is new, so other members may lack it. Does nothing above
+    /// [`FORWARDS_UP_TO_MEMBERS`].
     pub(crate) fn forward_seed_record(&mut self, alive: &Alive<'_>, now: Instant) {
         if self.members.live() > FORWARDS_UP_TO_MEMBERS {
             return;
@@ -206,8 +209,9 @@ impl Membership {
 
     /// Applies one record of a state.
     ///
-    /// A death counts only as a suspicion, so that the member can refute. So does a leave message if the member is
-    /// alive at another address here, and no run id shows whether it comes from an earlier run. Go accepts it.
+    /// A death counts only as a suspicion, so that the member can refute. So does a leave message
+    /// if the member is alive at another address here, and no run id shows whether it comes from an
+    /// earlier run. Go accepts it.
     pub(crate) fn merge_record(&mut self, record: &RemoteRecord, now: Instant) {
         let node = record.node.id.as_str();
         let incarnation = record.incarnation;
@@ -244,9 +248,11 @@ impl Membership {
         }
     }
 
-    /// Sends a suspicion directly to a member if it stems from the record of its run at another address.
+    /// Sends a suspicion directly to a member if it stems from the record of its run at another
+    /// address.
     ///
-    /// Members that list the earlier run as dead send no gossip to the new process, and may still spread the death.
+    /// Members that list the earlier run as dead send no gossip to the new process, and may still
+    /// spread the death.
     fn warn_later_run(&mut self, earlier: &RemoteRecord) {
         let Some(position) = self.members.position(earlier.node.id.as_str()) else { return };
         let is_suspected = self.members.at(position).incarnation() == earlier.incarnation;
@@ -264,8 +270,8 @@ impl Membership {
 
 /// Returns the name of a peer that does not send it, as in Go's format.
 ///
-/// It is the alive member at the peer's address, according to the peer. The result is `None` if the peer sends from
-/// another address than the advertised one.
+/// It is the alive member at the peer's address, according to the peer. The result is `None` if the
+/// peer sends from another address than the advertised one.
 pub(crate) fn name_at<'s>(peer: &Peer, nodes: &'s [RemoteRecord]) -> Option<&'s NodeId> {
     let mut there = (nodes.iter())
         .filter(|record| record.state == NodeState::Alive && record.node.addr == peer.addr)

@@ -1,22 +1,25 @@
 //! Exchange of whole states over a stream (Go `pushPullNode`, `mergeRemoteState`).
 //!
-//! Two nodes exchange whole states at a join and from time to time, which repairs what gossip missed. The state machine
-//! requests a stream and receives the peer's state. The stream's task writes this node's state from a
-//! [snapshot](Membership::local_state).
+//! Two nodes exchange whole states at a join and from time to time, which repairs what gossip
+//! missed. The state machine requests a stream and receives the peer's state. The stream's task
+//! writes this node's state from a [snapshot](Membership::local_state).
 //!
 //! - The answer to a push/pull has this node's state before the merge.
 //! - The state of a peer with incompatible versions is not merged.
-//! - A rejected peer gets the reason instead of the members. Go answers first and rejects afterwards.
+//! - A rejected peer gets the reason instead of the members. Go answers first and rejects
+//!   afterwards.
 //!
-//! A periodic exchange is a push/pull at a node's first `push_pull_interval`, and at every tenth one after it. With
-//! members that send no digests, such as Go nodes, each one is a push/pull. This repairs two cases that digests cannot
-//! show: two processes with the same name and incarnation, and false lists of a hostile member.
+//! A periodic exchange is a push/pull at a node's first `push_pull_interval`, and at every tenth
+//! one after it. With members that send no digests, such as Go nodes, each one is a push/pull. This
+//! repairs two cases that digests cannot show: two processes with the same name and incarnation,
+//! and false lists of a hostile member.
 //!
-//! In Go's format, nothing else repairs a view. After a burst of changes, several members can lack the same update, and
-//! one partner may be among them. So the next periodic exchange has two partners.
+//! In Go's format, nothing else repairs a view. After a burst of changes, several members can lack
+//! the same update, and one partner may be among them. So the next periodic exchange has two
+//! partners.
 //!
-//! A push/pull also carries the application's state, which the state machine never stores. The other periodic exchanges
-//! carry this state alone (see [`user_state`](crate::user_state)).
+//! A push/pull also carries the application's state, which the state machine never stores. The
+//! other periodic exchanges carry this state alone (see [`user_state`](crate::user_state)).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,7 +36,8 @@ use crate::wire::Dialect;
 use crate::wire::stream::{RemoteRecord, RemoteState, SnapshotRecord};
 
 impl Membership {
-    /// Returns a snapshot of the member table for a push/pull. It is cheap, since records are shared.
+    /// Returns a snapshot of the member table for a push/pull. It is cheap, since records are
+    /// shared.
     ///
     /// A node that has left returns its own record only.
     pub fn local_state(&self) -> Vec<SnapshotRecord> {
@@ -81,17 +85,21 @@ impl Membership {
         self.start_exchange(peer, kind, purpose);
     }
 
-    /// Checks the state of a peer that requests a push/pull, and returns this node's state as the answer.
+    /// Checks the state of a peer that requests a push/pull, and returns this node's state as the
+    /// answer.
     ///
-    /// Call [`finish_push_pull`](Self::finish_push_pull) afterwards, even if the answer could not be sent.
-    /// [`answer_stream`](Self::answer_stream) calls this method, and also creates the answers for its errors.
+    /// Call [`finish_push_pull`](Self::finish_push_pull) afterwards, even if the answer could not
+    /// be sent. [`answer_stream`](Self::answer_stream) calls this method, and also creates the
+    /// answers for its errors.
     ///
     /// # Errors
     /// Send the error to the peer. No further call is needed.
     ///
-    /// - [`ExchangeError::Busy`] if too many push/pulls are being served. The caller may repeat the call later. To
-    ///   reject the peer instead, send it the answer of [`tell_busy`](Self::tell_busy).
-    /// - Other errors if the state must not be merged, or if the peer wants to join but this node has left.
+    /// - [`ExchangeError::Busy`] if too many push/pulls are being served. The caller may repeat the
+    ///   call later. To reject the peer instead, send it the answer of
+    ///   [`tell_busy`](Self::tell_busy).
+    /// - Other errors if the state must not be merged, or if the peer wants to join but this node
+    ///   has left.
     pub fn serve_push_pull(
         &mut self,
         peer: &Peer,
@@ -133,8 +141,8 @@ impl Membership {
 
     /// Returns whether a peer expects another node at this node's address.
     ///
-    /// The records list another live member at this address, and do not list this node. So the peer may belong to
-    /// another cluster.
+    /// The records list another live member at this address, and do not list this node. So the peer
+    /// may belong to another cluster.
     pub(super) fn is_for_another(&self, records: &[RemoteRecord]) -> bool {
         let own = &self.own_record().node;
         let another = |record: &RemoteRecord| {
@@ -225,9 +233,11 @@ impl Membership {
         Ok(())
     }
 
-    /// Checks that all live nodes of both sides support each other's current versions (Go `verifyProtocol`).
+    /// Checks that all live nodes of both sides support each other's current versions (Go
+    /// `verifyProtocol`).
     ///
-    /// Go also checks dead members and those that announce no versions. One such record then makes every exchange fail.
+    /// Go also checks dead members and those that announce no versions. One such record then makes
+    /// every exchange fail.
     fn check_compatible(&self, remote: &[RemoteRecord]) -> Result<(), String> {
         // A node that announced no versions is stored with zeros.
         let announced = |node: &Node| node.versions.is_complete() && node.versions.protocol().1 > 0;

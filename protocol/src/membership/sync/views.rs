@@ -8,8 +8,8 @@ use crate::node::Peer;
 use crate::stats::DropReason;
 
 impl Membership {
-    /// Processes a view digest. The message names its sender, or another message of the packet has identified the
-    /// sender.
+    /// Processes a view digest. The message names its sender, or another message of the packet has
+    /// identified the sender.
     pub(crate) fn handle_view(&mut self, from: &Peer, view: &View<'_>, received: &mut Received) {
         if !view.node.is_empty() {
             // Any sender can give a name, so the address must match too. This node's own digest

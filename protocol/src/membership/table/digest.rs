@@ -1,19 +1,20 @@
 //! The view digest: 64 bits that are equal at two nodes with the same live members.
 //!
-//! Let `M` be the live members of a node, and `h` a keyed hash. Suspects count as live. Dead and left members do not
-//! count, since nodes remove them at different times.
+//! Let `M` be the live members of a node, and `h` a keyed hash. Suspects count as live. Dead and
+//! left members do not count, since nodes remove them at different times.
 //!
 //! ```text
 //! view = Σ h(key, incarnation ‖ id) mod 2^64    over (id, incarnation) in M
 //! ```
 //!
-//! A sum does not depend on the order, and an update costs two hashes in a cluster of any size. Pings and acks carry
-//! the digest, and gossip packets that have room for it.
+//! A sum does not depend on the order, and an update costs two hashes in a cluster of any size.
+//! Pings and acks carry the digest, and gossip packets that have room for it.
 //!
-//! A digest only decides whether two nodes compare their members. Different views have equal digests by chance once in
-//! 2^64 comparisons. This only delays the comparison, since whole states are also exchanged from time to time. The key
-//! is public, because all nodes need the same one. So a member could search for names that collide, but it could also
-//! simply send a false digest. The comparison itself uses a new key each time.
+//! A digest only decides whether two nodes compare their members. Different views have equal
+//! digests by chance once in 2^64 comparisons. This only delays the comparison, since whole states
+//! are also exchanged from time to time. The key is public, because all nodes need the same one. So
+//! a member could search for names that collide, but it could also simply send a false digest. The
+//! comparison itself uses a new key each time.
 //!
 //! A digest adds 10 bytes to a ping or ack, and 12 bytes and the node's name to a gossip packet.
 
@@ -57,7 +58,8 @@ impl ViewDigest {
 mod tests {
     use super::*;
 
-    /// The values come from another implementation of SipHash-1-3, and from the example in `docs/WIRE.md`.
+    /// The values come from another implementation of SipHash-1-3, and from the example in
+    /// `docs/WIRE.md`.
     #[test]
     fn a_digest_is_the_documented_sum() {
         let mut view = ViewDigest::default();

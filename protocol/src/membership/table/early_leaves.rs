@@ -1,7 +1,8 @@
 //! Leave messages about members that this node has never listed.
 //!
-//! A node that joins after a leave can still receive the leave message, which names no address. If the member restarts
-//! and joins this node, the message would apply to the new process. So the new process must first refute it.
+//! A node that joins after a leave can still receive the leave message, which names no address. If
+//! the member restarts and joins this node, the message would apply to the new process. So the new
+//! process must first refute it.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -10,8 +11,8 @@ use crate::membership::{Membership, highest_after};
 use crate::message::{Alive, Dead};
 use crate::node::NodeId;
 
-/// The maximum number of stored leave messages. The oldest is dropped first. If that member restarts, a late copy of
-/// the message can mark it as left, until it refutes.
+/// The maximum number of stored leave messages. The oldest is dropped first. If that member
+/// restarts, a late copy of the message can mark it as left, until it refutes.
 const MAX_LEAVES: usize = 256;
 
 #[derive(Debug)]
@@ -56,7 +57,8 @@ impl Membership {
         leaves.push_back(EarlyLeave { name, incarnation: leave.incarnation, expires_at });
     }
 
-    /// Rejects an announcement that a stored leave message beats, and asks its process for a refutation.
+    /// Rejects an announcement that a stored leave message beats, and asks its process for a
+    /// refutation.
     ///
     /// Returns whether the announcement is rejected.
     pub(super) fn reject_if_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {

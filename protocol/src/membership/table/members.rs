@@ -1,8 +1,8 @@
-//! The member table, in probe order, with lookup by name and address. It also holds the tombstones, so all facts about
-//! a name are in one place.
+//! The member table, in probe order, with lookup by name and address. It also holds the tombstones,
+//! so all facts about a name are in one place.
 //!
-//! Probes go through the records in order. After each round, the records are shuffled. So the time until the next probe
-//! of a member is limited (SWIM §4.3). A new record gets a random position.
+//! Probes go through the records in order. After each round, the records are shuffled. So the time
+//! until the next probe of a member is limited (SWIM §4.3). A new record gets a random position.
 //!
 //! - `by_name` and `by_addr` have the position of every record.
 //! - `live` is the number of alive and suspect members, and `view` is their digest.
@@ -49,9 +49,11 @@ pub(crate) struct Record {
     pub(crate) sends_digest: Option<bool>,
     /// How often the member was asked for the extensions of this incarnation.
     pub(crate) extension_requests: u8,
-    /// The result of the last check of the member's address. The check starts when another node claims the name.
+    /// The result of the last check of the member's address. The check starts when another node
+    /// claims the name.
     pub(crate) tenancy: Tenancy,
-    /// Whether the member has returned from a death while another member had its address. See `admission`.
+    /// Whether the member has returned from a death while another member had its address. See
+    /// `admission`.
     pub(crate) shares_address: bool,
     /// Whether the record is from the table of a seed, and this node has not forwarded it.
     pub(crate) is_unforwarded: bool,
@@ -92,7 +94,8 @@ impl Record {
         self.zone
     }
 
-    /// Returns whether the member is in this zone. Members without a zone count as members of every zone.
+    /// Returns whether the member is in this zone. Members without a zone count as members of every
+    /// zone.
     pub(crate) fn is_near(&self, zone: ZoneId) -> bool {
         self.zone == zone || self.zone == ZoneId::NONE || zone == ZoneId::NONE
     }
@@ -232,7 +235,8 @@ impl Members {
         }
     }
 
-    /// Returns the number of records, dead and left members included. The formulas in `scale` call this number `n`.
+    /// Returns the number of records, dead and left members included. The formulas in `scale` call
+    /// this number `n`.
     pub(crate) fn len(&self) -> usize {
         self.ring.len()
     }
@@ -305,7 +309,8 @@ impl Members {
         record.or_else(|| self.tombstones.get(name).map(Known::from))
     }
 
-    /// Returns the records with that address. There can be two if a process was replaced by one of another name.
+    /// Returns the records with that address. There can be two if a process was replaced by one of
+    /// another name.
     pub(crate) fn at_addr(&self, addr: SocketAddr) -> impl Iterator<Item = &Record> {
         let positions = self.by_addr.iter_hash(self.hasher.hash_one(addr));
         positions.map(|&at| &self.ring[at as usize]).filter(move |record| record.node.addr == addr)
@@ -326,7 +331,8 @@ impl Members {
         }
     }
 
-    /// Adds a record at a random position, and returns this position. Removes the tombstone of the name, if any.
+    /// Adds a record at a random position, and returns this position. Removes the tombstone of the
+    /// name, if any.
     pub(crate) fn insert(&mut self, mut record: Record, rng: &mut StdRng) -> usize {
         debug_assert!(self.position(record.id.as_str()).is_none());
         self.tombstones.remove(record.id.as_str());
@@ -470,7 +476,8 @@ impl Members {
         record.extension_requests = 0;
     }
 
-    /// Moves the dead and left members that `expired` accepts to the tombstones. Returns their names.
+    /// Moves the dead and left members that `expired` accepts to the tombstones. Returns their
+    /// names.
     pub(crate) fn reap(
         &mut self,
         expired: impl FnMut(&Record) -> bool,
@@ -484,7 +491,8 @@ impl Members {
         names
     }
 
-    /// Removes the dead and left members that `expired` accepts, without tombstones. Returns their names.
+    /// Removes the dead and left members that `expired` accepts, without tombstones. Returns their
+    /// names.
     pub(crate) fn discard(&mut self, expired: impl FnMut(&Record) -> bool) -> Vec<NodeId> {
         self.remove(expired).into_iter().map(|record| record.id.clone()).collect()
     }
@@ -521,14 +529,16 @@ impl Members {
         self.probe_index = 0;
     }
 
-    /// Stores the time of a member's last packet. The mesh and the contact check select peers by this time.
+    /// Stores the time of a member's last packet. The mesh and the contact check select peers by
+    /// this time.
     pub(crate) fn note_received(&mut self, name: &str, now: Instant) {
         if let Some(record) = self.get_mut(name) {
             record.received_at = Some(now.into());
         }
     }
 
-    /// Returns the positions of up to `k` different random records that `wanted` accepts (Go `kRandomNodes`).
+    /// Returns the positions of up to `k` different random records that `wanted` accepts (Go
+    /// `kRandomNodes`).
     ///
     /// First checks a few random records. If they are not enough, checks all records.
     pub(crate) fn random(
@@ -570,7 +580,8 @@ impl Members {
 
     /// Returns the positions of the next `k` records of the ring that `wanted` accepts.
     ///
-    /// Successive calls reach different members, so fewer members miss an update than with random choice.
+    /// Successive calls reach different members, so fewer members miss an update than with random
+    /// choice.
     pub(crate) fn next_in_ring(
         &mut self,
         k: usize,

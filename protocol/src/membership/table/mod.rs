@@ -1,8 +1,8 @@
 //! The member table, and the rules by which updates change it.
 //!
-//! [`Members`](members::Members) owns the records, their indexes and their digest, and the facts about names that have
-//! no record. Invariant: a name has a record or a tombstone, never both, and the indexes, the counts and the digest
-//! always match the records.
+//! [`Members`](members::Members) owns the records, their indexes and their digest, and the facts
+//! about names that have no record. Invariant: a name has a record or a tombstone, never both, and
+//! the indexes, the counts and the digest always match the records.
 //!
 //! | module | content |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! Reaping: removal of dead and left members (Go `resetNodes`).
 //!
-//! Members that have been dead or left for longer than `gossip_to_the_dead_time` are removed from the table. This happens
-//! in each round of ring probes, or when the round robin wraps. `tombstones` keeps a few facts about them.
+//! Members that have been dead or left for longer than `gossip_to_the_dead_time` are removed from
+//! the table. This happens in each round of ring probes, or when the round robin wraps.
+//! `tombstones` keeps a few facts about them.
 
 use std::time::Instant;
 
@@ -25,7 +26,8 @@ impl Membership {
     pub(crate) fn report_reaped(&mut self, names: Vec<NodeId>) {
         for name in names {
             self.stats.reaped += 1;
-            // A node without members still has the update. At its next join, it could remove a new process.
+            // A node without members still has the update. At its next join, it could remove a new
+            // process.
             self.gossip.remove_update(&name);
             self.io.push_event(Event::Reaped(name));
         }

@@ -1,9 +1,11 @@
-//! Suspicion: the time between a failed probe and a death (SWIM §4.2, Lifeguard §IV-B; Go `suspectNode`, `suspicion`).
+//! Suspicion: the time between a failed probe and a death (SWIM §4.2, Lifeguard §IV-B; Go
+//! `suspectNode`, `suspicion`).
 //!
-//! A suspicion starts with its longest timeout, and each *independent* confirmation shortens it. So a member that only
-//! one other member suspects has a long time to refute, since the suspecting member may itself be faulty. Several
-//! suspecting members reach a decision quickly. Each suspecting member counts once, and the one that raised the
-//! suspicion does not count as a confirmation. At most `wanted` confirmations count.
+//! A suspicion starts with its longest timeout, and each *independent* confirmation shortens it. So
+//! a member that only one other member suspects has a long time to refute, since the suspecting
+//! member may itself be faulty. Several suspecting members reach a decision quickly. Each
+//! suspecting member counts once, and the one that raised the suspicion does not count as a
+//! confirmation. At most `wanted` confirmations count.
 //!
 //! ```text
 //! min     = suspicion_mult × max(1, log10 n) × probe_interval
@@ -12,7 +14,8 @@
 //! timeout = max − (max − min) × ln(confirmations + 1) / ln(wanted + 1)
 //! ```
 //!
-//! A member whose timeout ends is declared dead (see `verify`). A refutation makes it alive at a higher incarnation.
+//! A member whose timeout ends is declared dead (see `verify`). A refutation makes it alive at a
+//! higher incarnation.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -59,7 +62,8 @@ pub(crate) struct SuspicionPlan {
 impl SuspicionPlan {
     /// Returns the timeouts in a cluster of `live` live members.
     ///
-    /// `mult − 2` confirmations are wanted, or none if the cluster has too few members that could confirm.
+    /// `mult − 2` confirmations are wanted, or none if the cluster has too few members that could
+    /// confirm.
     pub(crate) fn new(mult: u32, live: usize, min: Duration, max_mult: u32) -> Self {
         let k = mult.saturating_sub(2);
         // Neither the suspected member nor the one that raised the suspicion can confirm.
@@ -85,7 +89,8 @@ impl Suspicion {
         self.confirmations() < self.wanted && self.probe.is_none()
     }
 
-    /// Counts a suspecting member. Returns the new timeout, from the beginning of the suspicion, if the member counts.
+    /// Counts a suspecting member. Returns the new timeout, from the beginning of the suspicion, if
+    /// the member counts.
     pub(crate) fn confirm(&mut self, from: &str) -> Option<Duration> {
         let is_known = self.suspecting.iter().any(|member| member.as_str() == from);
         if is_known || self.confirmations() >= self.wanted {
@@ -108,7 +113,8 @@ pub fn suspicion_timeout(mult: u32, n: usize, probe_interval: Duration) -> Durat
 /// Returns the suspicion timeout after some of the `wanted` confirmations:
 /// `max − (max − min) × ln(c + 1) / ln(k + 1)`.
 ///
-/// The result is in whole milliseconds, and at least `min` (Lifeguard §IV-B; Go `remainingSuspicionTime`).
+/// The result is in whole milliseconds, and at least `min` (Lifeguard §IV-B; Go
+/// `remainingSuspicionTime`).
 pub fn suspicion_timeout_after(
     confirmations: u32,
     wanted: u32,
@@ -139,7 +145,8 @@ impl Membership {
         self.suspect_with(suspect, probe, false, now);
     }
 
-    /// Applies a suspicion. If all relays of its probe have sent a nack, it `is_witnessed` and waits for no gossip tick.
+    /// Applies a suspicion. If all relays of its probe have sent a nack, it `is_witnessed` and
+    /// waits for no gossip tick.
     pub(crate) fn suspect_with(
         &mut self,
         suspect: &Suspect<'_>,
@@ -175,7 +182,8 @@ impl Membership {
         let message = if is_witnessed { Message::WitnessedSuspect } else { Message::Suspect };
         self.queue_update(id, &message(*suspect), None, now);
         self.begin_suspicion(position, suspect.incarnation, from, probe, now);
-        // About three of all nodes do this, so that the member can refute even if gossip does not reach it.
+        // About three of all nodes do this, so that the member can refute even if gossip does not
+        // reach it.
         if self.config.lifeguard.buddy_system && self.is_one_of(3.0) {
             self.send_suspicion_to_member(position);
         }
@@ -212,8 +220,8 @@ impl Membership {
         self.io.push_event(Event::Suspected(self.members.at(position).to_member()));
     }
 
-    /// Suspects a member, and sends the suspicion only to this member. It is not gossiped, since the other members may
-    /// know that the suspected one is alive.
+    /// Suspects a member, and sends the suspicion only to this member. It is not gossiped, since
+    /// the other members may know that the suspected one is alive.
     pub(crate) fn suspect_quietly(&mut self, id: &NodeId, now: Instant) {
         let Some(position) = self.members.position(id.as_str()) else { return };
         let record = self.members.at(position);
@@ -246,7 +254,8 @@ impl Membership {
         plan
     }
 
-    /// Counts a further suspicion of a suspected member. If it shortens the timeout, it is also forwarded.
+    /// Counts a further suspicion of a suspected member. If it shortens the timeout, it is also
+    /// forwarded.
     fn confirm_suspicion(
         &mut self,
         position: usize,
@@ -274,8 +283,8 @@ impl Membership {
 
     /// Sends this node's suspicions again if no member has confirmed them.
     ///
-    /// The first packets may have reached only members that are themselves cut off. Without a repetition, the suspected
-    /// member might not receive the suspicion in time to refute it.
+    /// The first packets may have reached only members that are themselves cut off. Without a
+    /// repetition, the suspected member might not receive the suspicion in time to refute it.
     pub(crate) fn repeat_suspicions(&mut self, now: Instant) {
         if self.members.suspects() == 0 {
             return;

@@ -1,11 +1,12 @@
 //! Records of reaped members.
 //!
-//! Go `memberlist` stores nothing about reaped members. Here a limited list serves three purposes: reconnects,
-//! explanations, and the rejection of outdated updates.
+//! Go `memberlist` stores nothing about reaped members. Here a limited list serves three purposes:
+//! reconnects, explanations, and the rejection of outdated updates.
 //!
-//! An alive message is outdated if it has the member's last address, and an incarnation that is not above the last one.
-//! The message may be a late copy, which has no effect. It may also come from a restarted process. So this node asks
-//! the process to refute, and a running process returns at once.
+//! An alive message is outdated if it has the member's last address, and an incarnation that is not
+//! above the last one. The message may be a late copy, which has no effect. It may also come from a
+//! restarted process. So this node asks the process to refute, and a running process returns at
+//! once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -39,10 +40,12 @@ pub struct Tombstone {
     pub(crate) is_abandoned: bool,
 }
 
-/// How long outdated updates about a reaped member are rejected, in multiples of `gossip_to_the_dead_time`.
+/// How long outdated updates about a reaped member are rejected, in multiples of
+/// `gossip_to_the_dead_time`.
 ///
-/// Late copies arrive much sooner. The limit is for a restarted member whose last incarnation was raised by another
-/// node. If the member cannot raise its own incarnation that far, it is accepted again after this time.
+/// Late copies arrive much sooner. The limit is for a restarted member whose last incarnation was
+/// raised by another node. If the member cannot raise its own incarnation that far, it is accepted
+/// again after this time.
 const REJECTION_WINDOWS: u32 = 10;
 
 /// The tombstones, oldest first.
@@ -101,7 +104,8 @@ impl Tombstones {
         self.next += 1;
     }
 
-    /// Removes an old tombstone, if possible that of a left member. A dead member may be alive behind a partition.
+    /// Removes an old tombstone, if possible that of a left member. A dead member may be alive
+    /// behind a partition.
     fn evict(&mut self) {
         // The newer half stays, since it rejects late updates.
         let mut older = self.by_age.values().take(self.max.div_ceil(2));

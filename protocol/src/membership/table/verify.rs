@@ -1,14 +1,19 @@
-//! Verification: a node lists a member as dead only after the member has failed to answer this node itself.
+//! Verification: a node lists a member as dead only after the member has failed to answer this node
+//! itself.
 //!
-//! A timeout at another member proves nothing here, since that member may have been behind a partition. So each
-//! suspicion ends with [`PINGS`] direct pings that carry it. A member that this node can reach then refutes.
+//! A timeout at another member proves nothing here, since that member may have been behind a
+//! partition. So each suspicion ends with [`PINGS`] direct pings that carry it. A member that this
+//! node can reach then refutes.
 //!
-//! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer shortens them.
-//! - A reported death starts a suspicion, or shortens the running one to half of the minimum timeout.
-//! - One more ping goes over a stream, since a firewall may block packets alone. If too many streams are running, the
-//!   packets decide, unless another suspect answers over its stream.
-//! - The pings continue for the member's last round trip, and until another member has answered a later request, so that
-//!   they fit a slow network. They start again if this node was isolated while they ran (see `isolation`).
+//! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer
+//!   shortens them.
+//! - A reported death starts a suspicion, or shortens the running one to half of the minimum
+//!   timeout.
+//! - One more ping goes over a stream, since a firewall may block packets alone. If too many
+//!   streams are running, the packets decide, unless another suspect answers over its stream.
+//! - The pings continue for the member's last round trip, and until another member has answered a
+//!   later request, so that they fit a slow network. They start again if this node was isolated
+//!   while they ran (see `isolation`).
 //!
 //! Leave messages and proven crashes need no verification. Go accepts each reported death at once.
 
@@ -27,11 +32,13 @@ use crate::node::{NodeId, Peer, canonical};
 
 /// The number of pings in a verification.
 const PINGS: u32 = 2;
-/// The number of acks after which a member dies although it answers. The application may reject its refutations.
+/// The number of acks after which a member dies although it answers. The application may reject its
+/// refutations.
 const MAX_ACKS: u32 = 60;
 
-/// The maximum number of running pings over streams. A mass failure must not use up the file descriptors. Further
-/// deaths are verified by packets alone. If a suspect answers over its stream, they wait for a stream instead.
+/// The maximum number of running pings over streams. A mass failure must not use up the file
+/// descriptors. Further deaths are verified by packets alone. If a suspect answers over its stream,
+/// they wait for a stream instead.
 const MAX_STREAM_PINGS: usize = 8;
 
 /// The ping over a stream that belongs to the unanswered pings.
@@ -52,14 +59,16 @@ pub(crate) struct Verification {
     /// The sequence number of the last ping.
     ping: Option<u32>,
     stream: StreamPing,
-    /// Whether more than silence speaks against the member. The pings then count even if no member answers at all.
+    /// Whether more than silence speaks against the member. The pings then count even if no member
+    /// answers at all.
     has_evidence: bool,
     acks: u32,
     /// The first member that has reported the death, and the incarnation in its report.
     reported: Option<(NodeId, u32)>,
 }
 
-/// Returns whether a new process announces the name of a member whose reported death is being verified.
+/// Returns whether a new process announces the name of a member whose reported death is being
+/// verified.
 pub(crate) fn is_replaced_run(record: &Record, alive: &Alive<'_>) -> bool {
     let reported = record.suspicion.as_ref().and_then(|s| s.verification.reported.as_ref());
     reported.is_some_and(|(_, incarnation)| alive.incarnation > *incarnation)
@@ -99,7 +108,8 @@ impl Membership {
         suspicion.ends_at = ends_at;
     }
 
-    /// Returns whether a reported death has to wait for a verification, and schedules the verification.
+    /// Returns whether a reported death has to wait for a verification, and schedules the
+    /// verification.
     pub(super) fn defer_death(&mut self, position: usize, dead: &Dead<'_>, now: Instant) -> bool {
         if !self.verifies_deaths() {
             return false;
@@ -124,7 +134,8 @@ impl Membership {
         true
     }
 
-    /// Returns whether all pings were sent while other members answered, and the member has answered none.
+    /// Returns whether all pings were sent while other members answered, and the member has
+    /// answered none.
     fn is_verified(&self, position: usize, now: Instant) -> bool {
         self.members.at(position).suspicion.as_ref().is_some_and(|suspicion| {
             let Verification { began, unanswered, stream, has_evidence, .. } =
@@ -143,20 +154,23 @@ impl Membership {
         })
     }
 
-    /// Returns whether the first ping of the verification is younger than the member's last round trip.
+    /// Returns whether the first ping of the verification is younger than the member's last round
+    /// trip.
     fn awaits_ack(&self, position: usize, now: Instant) -> bool {
         let record = self.members.at(position);
         let began = record.suspicion().and_then(|it| it.verification.began);
         began.zip(record.rtt()).is_some_and(|(began, rtt)| now < began + rtt)
     }
 
-    /// Sends the next ping of a verification. Returns `false` if none is needed, so that the member is dead.
+    /// Sends the next ping of a verification. Returns `false` if none is needed, so that the member
+    /// is dead.
     pub(super) fn continue_verification(&mut self, position: usize, now: Instant) -> bool {
         if !self.verifies_deaths() || self.is_verified(position, now) {
             return false;
         }
 
-        // While other answers arrive, the pings only wait for a slow network. Otherwise they may be lost, and start again.
+        // While other answers arrive, the pings only wait for a slow network. Otherwise they may be
+        // lost, and start again.
         let began = self.members.at(position).suspicion().and_then(|it| it.verification.began);
         let is_slow = began.is_some_and(|began| self.has_contact_since(began))
             || self.awaits_ack(position, now);
@@ -223,7 +237,8 @@ impl Membership {
         StreamPing::Sent
     }
 
-    /// Starts the verifications again that had no room for a stream. Their members may answer only over streams, too.
+    /// Starts the verifications again that had no room for a stream. Their members may answer only
+    /// over streams, too.
     fn restart_verifications_without_room(&mut self) {
         for position in 0..self.members.len() {
             let Some(suspicion) = &mut self.members.at_mut(position).suspicion else { continue };
@@ -235,8 +250,8 @@ impl Membership {
 
     /// Handles the ack of a verification over a stream.
     ///
-    /// The first ack may only have overtaken the refutation. After the second one, a push/pull carries the suspicion to
-    /// the member, and the next one brings its refutation.
+    /// The first ack may only have overtaken the refutation. After the second one, a push/pull
+    /// carries the suspicion to the member, and the next one brings its refutation.
     pub(crate) fn verified_over_stream(&mut self, member: Peer) {
         self.restart_verifications_without_room();
         let acks = self.verification_answered(&member);
@@ -246,8 +261,8 @@ impl Membership {
         }
     }
 
-    /// Suspects a member against which more than silence speaks: its idle stream has closed and its port refuses
-    /// connections, or its address is silent while another process claims its name.
+    /// Suspects a member against which more than silence speaks: its idle stream has closed and its
+    /// port refuses connections, or its address is silent while another process claims its name.
     ///
     /// No other member may be left to confirm the suspicion, so it has the minimum timeout.
     pub(crate) fn suspect_on_evidence(&mut self, position: usize, now: Instant) {
@@ -263,7 +278,8 @@ impl Membership {
         }
     }
 
-    /// Starts the verification again, because the member has answered. Its refutation may still be missing.
+    /// Starts the verification again, because the member has answered. Its refutation may still be
+    /// missing.
     ///
     /// Returns the number of answers in this suspicion.
     pub(crate) fn verification_answered(&mut self, member: &Peer) -> u32 {
@@ -277,7 +293,8 @@ impl Membership {
         suspicion.verification.acks
     }
 
-    /// Marks a suspected member as dead, in the name of the member that has reported the death first.
+    /// Marks a suspected member as dead, in the name of the member that has reported the death
+    /// first.
     pub(super) fn declare_dead(&mut self, position: usize, now: Instant) {
         let record = self.members.at(position);
         let reported = record.suspicion.as_ref().and_then(|s| s.verification.reported.clone());
@@ -288,7 +305,8 @@ impl Membership {
         self.accept_dead(position, &dead, None, now);
     }
 
-    /// Applies a reported death at once if a member has already admitted a new process with this name (see `admission`).
+    /// Applies a reported death at once if a member has already admitted a new process with this
+    /// name (see `admission`).
     pub(super) fn end_replaced_run(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
         let Some(position) = self.members.position(alive.node) else { return };
         let record = self.members.at(position);

@@ -82,7 +82,8 @@ impl Zones {
         self.get(zone).map_or(0, |zone| zone.live as usize)
     }
 
-    /// Returns the place of a zone on the probe ring. Unlike its number, this is the same at all nodes.
+    /// Returns the place of a zone on the probe ring. Unlike its number, this is the same at all
+    /// nodes.
     pub(crate) fn place(&self, zone: ZoneId) -> u64 {
         self.get(zone).map_or(0, |zone| zone.place)
     }

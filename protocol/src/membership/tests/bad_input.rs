@@ -99,7 +99,8 @@ fn an_ack_goes_to_the_address_of_the_member_or_to_the_sender() {
     };
     let member = (Peer::named(addr(1), id(1)), b"load".to_vec());
     assert_eq!(ask(&mut one, 1, Some(("n1", 1))), member);
-    // The ack goes to the known address of a member. Another address in the ping is not used, since it may be forged.
+    // The ack goes to the known address of a member. Another address in the ping is not used, since
+    // it may be forged.
     assert_eq!(ask(&mut one, 9, Some(("n1", 1))), member);
     assert_eq!(ask(&mut one, 9, Some(("n1", 7))), (peer(9), vec![]));
     assert_eq!(ask(&mut one, 9, Some(("n9", 7))), (peer(9), vec![]));
@@ -155,7 +156,8 @@ fn the_answers_to_a_compressed_packet_are_not_many_times_its_bytes() {
     assert!(answered < 3 * asked, "{answered} bytes for {asked}");
 }
 
-/// In Go's format a ping takes three bytes. The answer to a ping without a source may go to a forged address.
+/// In Go's format a ping takes three bytes. The answer to a ping without a source may go to a
+/// forged address.
 #[test]
 fn the_answers_to_many_short_pings_are_not_many_times_their_bytes() {
     for format in [WireFormat::Hashicorp, WireFormat::Mixed] {

@@ -71,7 +71,8 @@ fn a_join_tries_the_members_that_a_busy_seed_names() {
     let id = join_answered(&mut one, busy(ms(100), [0, 2]));
     let (_, request) = next_request(&mut one, secs(2)).unwrap();
     assert_eq!((request.id, request.to), (id, Peer::named(addr(2), super::id(2))));
-    // The named member has another name, does not answer, or is busy. The join then returns to the seed.
+    // The named member has another name, does not answer, or is busy. The join then returns to the
+    // seed.
     let wrong = RemoteState { from: Some(super::id(9)), ..state_of(true, vec![]) };
     let (to, timeout) = (peer(2), secs(1));
     for answer in [
@@ -203,7 +204,8 @@ fn a_rejoining_node_waits_for_a_busy_seed_too() {
     assert!(!one.machine.has_left());
 }
 
-/// A served node can serve others, so the waits grow only with the logarithm of the number of rejected nodes.
+/// A served node can serve others, so the waits grow only with the logarithm of the number of
+/// rejected nodes.
 #[test]
 fn later_busy_answers_name_longer_waits() {
     let mut config = quiet();
@@ -214,7 +216,8 @@ fn later_busy_answers_name_longer_waits() {
     let mean = |some: &[Busy]| some.iter().map(|busy| busy.retry_after).sum::<Duration>() / 10;
     let means = [0, 10, 30, 90].map(|at| mean(&answers[at..at + 10]));
     assert!(means.is_sorted() && means[0] > ms(150) && means[3] < ms(900), "{means:?}");
-    // No wait is longer than an exchange may take. The waits differ, so that the joins do not return together.
+    // No wait is longer than an exchange may take. The waits differ, so that the joins do not
+    // return together.
     let (low, high) = (ms(600), ms(1000));
     let last = &answers[900..];
     assert!(last.iter().all(|busy| (low..=high).contains(&busy.retry_after)));

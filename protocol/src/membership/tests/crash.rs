@@ -16,7 +16,8 @@ impl Application for IdleStreams {
     }
 }
 
-/// Creates a node with other members that take part in crash detection, and returns the members that it watches.
+/// Creates a node with other members that take part in crash detection, and returns the members
+/// that it watches.
 fn watching(others: usize) -> (SingleNode, Vec<(usize, OperationId)>) {
     let mut one = SingleNode::with_app(quiet(), IdleStreams);
     one.healthy = true;
@@ -87,7 +88,8 @@ fn asked(one: &mut SingleNode) -> Vec<usize> {
     to.map(|to| (0..100).find(|i| addr(*i) == to).unwrap()).collect()
 }
 
-/// Closes the stream to the first watched member, whose port refuses connections. Returns it with the witnesses.
+/// Closes the stream to the first watched member, whose port refuses connections. Returns it with
+/// the witnesses.
 fn closed(others: usize) -> (SingleNode, usize, Vec<usize>) {
     let (mut one, watched) = watching(others);
     let (crashed, stream) = watched[0];
@@ -143,7 +145,8 @@ fn any_answer_ends_the_inquiry() {
         }
         answer(&mut one, crashed, witnesses[3]);
         one.advance(ms(500));
-        // The new incarnation of the third answer has no extensions, and so changes the ring of idle streams.
+        // The new incarnation of the third answer has no extensions, and so changes the ring of
+        // idle streams.
         let dials = requests(&mut one).into_iter().filter(|it| it.kind != StreamRequestKind::Watch);
         assert_eq!((one.state(crashed), dials.count()), (Some(NodeState::Alive), 0));
         assert_eq!(one.machine.stats().crash_inquiries_ended, 1);
@@ -196,7 +199,8 @@ fn reports_count_only_from_witnesses_that_were_asked() {
     one.receive(other, &[check(CrashStep::Alive, crashed)]);
     one.advance(ms(400));
     assert!(requests(&mut one).is_empty());
-    // More witnesses are asked every 150 ms, for two seconds after the window. Then ordinary probes decide.
+    // More witnesses are asked every 150 ms, for two seconds after the window. Then ordinary probes
+    // decide.
     assert_eq!(asked(&mut one).len(), 3 * 4);
     one.advance(secs(3));
     assert_eq!(one.machine.stats().crash_inquiries_ended, 1);
@@ -441,7 +445,8 @@ fn the_last_survivor_counts_a_refusal_only_after_a_closed_stream() {
     }
 }
 
-/// The last member's update waits for a join. By then, a new process may have the name, and must be able to refute.
+/// The last member's update waits for a join. By then, a new process may have the name, and must be
+/// able to refute.
 #[test]
 fn the_last_member_queues_a_crash_without_its_proof() {
     for (others, is_proven) in [(1, false), (2, true)] {

@@ -100,8 +100,8 @@ fn without_a_spacing_only_ticks_carry_updates() {
     assert!((1..=2).contains(&times.len()), "{times:?}");
 }
 
-/// A member produces updates without a pause. Beside the packets of gossip ticks, eager rounds send no more than their
-/// budget.
+/// A member produces updates without a pause. Beside the packets of gossip ticks, eager rounds send
+/// no more than their budget.
 #[test]
 fn a_burst_of_updates_costs_no_more_than_the_bound() {
     let bytes_of = |config: Config, seconds: u32| {
@@ -142,7 +142,8 @@ fn user_broadcasts_go_out_at_once_too() {
     assert!(sent.iter().all(|sent| sent.kinds() == [MessageKind::Broadcast]));
 }
 
-/// In Go's format, members do not forward broadcasts. The original sender has to send them to every member itself.
+/// In Go's format, members do not forward broadcasts. The original sender has to send them to every
+/// member itself.
 #[test]
 fn a_broadcast_for_every_member_skips_none() {
     let mut config = quiet();

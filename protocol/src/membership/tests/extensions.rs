@@ -245,7 +245,8 @@ fn old_nodes_do_not_keep_extensions_from_new_ones() {
         let mut net = Net::separate(NODES, Config::lan(), seed);
         net.released = (0..NODES).filter(|i| is_old(*i)).collect();
         for i in 1..NODES {
-            // Half of the new nodes join through an old node. The last one joins when gossip has ended.
+            // Half of the new nodes join through an old node. The last one joins when gossip has
+            // ended.
             net.run(if i == 10 { secs(60) } else { ms(700) });
             net.call(i, |machine, _| machine.join(peer(usize::from(i % 4 == 2))));
         }

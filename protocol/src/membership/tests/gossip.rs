@@ -243,8 +243,8 @@ fn updates_are_sent_however_many_user_broadcasts_wait() {
     assert!(measure(&packet).user > 1000, "broadcasts get the room that updates leave");
 }
 
-/// Returns a member of a mixed cluster in which no other member is known to read the native format. It has received
-/// broadcasts that it would otherwise forward.
+/// Returns a member of a mixed cluster in which no other member is known to read the native format.
+/// It has received broadcasts that it would otherwise forward.
 fn among_go_nodes() -> SingleNode {
     let mut config = without_rounds();
     config.wire_format = WireFormat::Mixed;
@@ -285,8 +285,9 @@ fn broadcasts_without_a_receiver_are_not_queued() {
     assert!(!one.machine.gossip.is_ticking());
 }
 
-/// In a mixed cluster, the original sender sends a broadcast to every member. If every receiver forwarded it as well,
-/// the number of transmissions would grow with the square of the cluster size.
+/// In a mixed cluster, the original sender sends a broadcast to every member. If every receiver
+/// forwarded it as well, the number of transmissions would grow with the square of the cluster
+/// size.
 #[test]
 fn broadcasts_are_forwarded_in_a_mixed_cluster_as_often_as_in_another() {
     let mut one = among_go_nodes();
@@ -299,8 +300,8 @@ fn broadcasts_are_forwarded_in_a_mixed_cluster_as_often_as_in_another() {
     assert_eq!(forwarded, 40 * limit as usize);
 }
 
-/// The packet limit may differ between peers. Packets use the limit of their receiver, and queued broadcasts fit all
-/// limits.
+/// The packet limit may differ between peers. Packets use the limit of their receiver, and queued
+/// broadcasts fit all limits.
 #[test]
 fn queued_broadcasts_fit_the_smallest_packet() {
     let mut one = SingleNode::with_members(quiet(), 3);
@@ -319,8 +320,8 @@ fn queued_broadcasts_fit_the_smallest_packet() {
     assert_eq!(one.machine.max_broadcast_bytes(), before);
 }
 
-/// Returns how many full packets are sent before a broadcast of the largest size. Small broadcasts of the priority
-/// `small` arrive all the time.
+/// Returns how many full packets are sent before a broadcast of the largest size. Small broadcasts
+/// of the priority `small` arrive all the time.
 fn packets_until_the_largest(small: Option<Priority>) -> Option<u32> {
     let mut one = SingleNode::with_members(without_rounds(), 60);
     let largest = vec![b'L'; one.machine.max_broadcast_bytes() - 20];
@@ -539,7 +540,8 @@ fn an_ack_goes_out_even_if_its_payload_has_no_room() {
     assert_eq!(one.drops(DropReason::TooLargeToSend), 1);
 }
 
-/// In small clusters every member gets every update. Transmissions with acks to one member do not count for the others.
+/// In small clusters every member gets every update. Transmissions with acks to one member do not
+/// count for the others.
 #[test]
 fn frequent_pings_of_one_member_take_no_update_from_another() {
     let mut one = SingleNode::with_members(
@@ -563,7 +565,8 @@ fn frequent_pings_of_one_member_take_no_update_from_another() {
 }
 
 proptest! {
-    /// No packet exceeds its room, which the harness checks. Each packet can be read, and broadcasts that fit are sent.
+    /// No packet exceeds its room, which the harness checks. Each packet can be read, and
+    /// broadcasts that fit are sent.
     #[test]
     #[ignore = "slow"]
     fn a_packet_never_exceeds_its_room(

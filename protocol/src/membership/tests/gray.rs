@@ -1,4 +1,5 @@
-//! Networks that half work: slow, lossy, flapping or half blocked. The simulator's experiment `gray` has large clusters.
+//! Networks that half work: slow, lossy, flapping or half blocked. The simulator's experiment
+//! `gray` has large clusters.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -353,7 +354,8 @@ fn a_flapping_link_in_a_cluster_of_three_marks_only_its_member() {
     assert_eq!([0, 1, 2].map(is_steady), [true, false, true]);
 }
 
-/// The new process joins a new seed. It then receives the others by delta sync, which does not compare run ids.
+/// The new process joins a new seed. It then receives the others by delta sync, which does not
+/// compare run ids.
 #[test]
 fn a_restart_without_packets_replaces_the_map_of_the_earlier_run() {
     let mut net = running(7, 1);

@@ -1,8 +1,10 @@
-//! Groups that lose their uplink again and again. Only the side without a majority is marked as not steady.
+//! Groups that lose their uplink again and again. Only the side without a majority is marked as not
+//! steady.
 
 use super::*;
 
-/// Cuts the first `group` members off from the others for this time, and then lets all links work for a minute.
+/// Cuts the first `group` members off from the others for this time, and then lets all links work
+/// for a minute.
 fn cut_off(net: &mut Net, group: usize, time: Duration) {
     net.lose(move |from, to, _| (from < group) != (to < group));
     net.run(time);

@@ -240,8 +240,8 @@ fn new_meta_reaches_everybody() {
 #[test]
 fn meta_that_fits_no_packet_beside_the_outer_layers_is_refused() {
     let mut one = SingleNode::with_members(quiet(), 1);
-    // Of 1,400 bytes, the layers take 770, the name 2 and the other fields 128. This leaves 500, below the limit of
-    // 512.
+    // Of 1,400 bytes, the layers take 770, the name 2 and the other fields 128. This leaves 500,
+    // below the limit of 512.
     one.machine.set_outer_layers(770, false);
     let update = |one: &mut SingleNode, len| one.machine.update_meta(vec![0; len].into(), one.now);
     let error = update(&mut one, 501).unwrap_err();
@@ -272,7 +272,8 @@ fn all_members_declare_a_crashed_member_dead() {
     net.run(secs(2));
     net.crash(5);
     let took = net.until(secs(60), |net| net.agree_on(&[0, 1, 2, 3, 4, 6, 7])).unwrap();
-    // This takes at most one probe round, and then a suspicion between its shortest and longest timeout.
+    // This takes at most one probe round, and then a suspicion between its shortest and longest
+    // timeout.
     assert!(took > secs(4) && took < secs(15), "{took:?}");
     for i in [0, 1, 2, 3, 4, 6, 7] {
         assert!(

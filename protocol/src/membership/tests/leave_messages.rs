@@ -165,7 +165,8 @@ fn a_rejoining_node_suspects_members_that_its_seed_does_not_list() {
     assert!(!one.queued().iter().any(|sent| sent.messages() == [suspect("n4", 1, "n0")]));
 }
 
-/// While the node was away, n1 restarted, n2 left and n3 came back. Only this node has stored that n5 died.
+/// While the node was away, n1 restarted, n2 left and n3 came back. Only this node has stored that
+/// n5 died.
 #[test]
 fn a_rejoining_node_adopts_the_state_of_its_seed() {
     let mut one = SingleNode::with_members(quiet(), 5);
@@ -206,8 +207,8 @@ fn a_rejoining_node_adopts_the_state_of_its_seed() {
     assert_eq!(names, expected);
 }
 
-/// A member may have died, and may have returned at another address with a low incarnation. A node that was cut off may
-/// still have the leave message of the earlier run.
+/// A member may have died, and may have returned at another address with a low incarnation. A node
+/// that was cut off may still have the leave message of the earlier run.
 #[test]
 fn a_record_of_leaving_at_another_address_only_causes_a_suspicion() {
     let mut one = SingleNode::with_members(quiet(), 3);
@@ -222,7 +223,8 @@ fn a_record_of_leaving_at_another_address_only_causes_a_suspicion() {
     assert_eq!(one.state(2), Some(NodeState::Left));
 }
 
-/// Transmissions to suspect members do not count. Neither the operation nor gossip may wait for other members then.
+/// Transmissions to suspect members do not count. Neither the operation nor gossip may wait for
+/// other members then.
 #[test]
 fn leaving_ends_if_all_other_members_are_suspect() {
     let mut one = SingleNode::with_members(quiet(), 1);

@@ -152,7 +152,8 @@ fn a_joiner_settles_although_members_write_all_the_time() {
     assert!(settles && (0..6).all(|of| copy(&net, 6, of).contains_key("k0")));
 }
 
-/// Lets new nodes join `n0` at the same time, and waits until all have settled. Each must then have all maps.
+/// Lets new nodes join `n0` at the same time, and waits until all have settled. Each must then have
+/// all maps.
 fn join_and_settle(net: &mut Net, joiners: usize, limit: Duration) {
     let members = net.hosts.len();
     net.add_hosts(joiners);

@@ -14,7 +14,8 @@ impl Application for Connected {
     }
 }
 
-/// LAN settings without push/pulls and reconnects. View digests are on, since probes go to partners only with them.
+/// LAN settings without push/pulls and reconnects. View digests are on, since probes go to partners
+/// only with them.
 fn config() -> Config {
     Config { delta_sync: true, ..quiet() }
 }
@@ -116,7 +117,8 @@ fn each_member_is_probed_by_its_partners_only() {
     for (i, receivers) in
         receivers(&net, &[MessageKind::Ping, MessageKind::Ack]).into_iter().enumerate()
     {
-        // One of two partners pings the other one. At most one of 128 probes goes to another member.
+        // One of two partners pings the other one. At most one of 128 probes goes to another
+        // member.
         assert!((6..=9).contains(&receivers.len()), "n{i}: {receivers:?}");
         probed.extend(receivers);
     }
@@ -233,7 +235,8 @@ fn relays_have_a_connection_to_the_member() {
             relays.iter().map(|at| machine.members.at(*at).node.id.to_string()).collect();
         assert_eq!(relays.len(), 3);
         assert!(!relays.contains(&name(0)) && !relays.contains(&name(member)));
-        // Partners of both nodes come first. Without any, the first relay is a partner of the member.
+        // Partners of both nodes come first. Without any, the first relay is a partner of the
+        // member.
         let common = mesh[0].intersection(&mesh[member]).count().clamp(1, 3);
         let connected = relays.iter().filter(|relay| mesh[member].contains(*relay)).count();
         assert_eq!(connected, common, "relays to n{member}: {relays:?}");

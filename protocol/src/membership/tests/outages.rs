@@ -1,9 +1,11 @@
-//! Outages, partitions and lost hosts with default settings, and the health that a node reports in them.
+//! Outages, partitions and lost hosts with default settings, and the health that a node reports in
+//! them.
 
 use super::*;
 use crate::{Finding, Priority, Relation};
 
-/// Lengths of faults in seconds: below the suspicion timeout, near it, and near the time of reaping.
+/// Lengths of faults in seconds: below the suspicion timeout, near it, and near the time of
+/// reaping.
 const LENGTHS: [u64; 3] = [4, 15, 30];
 const FURTHER_LENGTHS: [u64; 7] = [2, 6, 9, 12, 24, 60, 100];
 

@@ -190,7 +190,8 @@ fn a_probe_fails_at_the_end_of_its_interval_and_not_before() {
     assert_eq!(view.confirmations, 0);
 }
 
-/// Fails a probe at health score 1. Of its three relays, `nacks` send a nack. Returns the new score.
+/// Fails a probe at health score 1. Of its three relays, `nacks` send a nack. Returns the new
+/// score.
 fn score_after_nacks(nacks: usize, versions: Versions) -> u32 {
     let mut one = SingleNode::new(quiet());
     for i in 1..=4 {
@@ -616,8 +617,8 @@ fn no_allowed_setting_overflows_the_clock() {
     }
 }
 
-/// Even if the node detects a member's format after the first ping, the second ping uses the format that the first one
-/// did not use.
+/// Even if the node detects a member's format after the first ping, the second ping uses the format
+/// that the first one did not use.
 #[test]
 fn the_second_ping_always_uses_the_other_format() {
     use crate::wire::{Dialect, WireFormat};

@@ -3,7 +3,8 @@
 use super::probe::index;
 use super::*;
 
-/// Returns how long the node waits for a direct ack before it asks relays, with this known round trip.
+/// Returns how long the node waits for a direct ack before it asks relays, with this known round
+/// trip.
 fn waited(round_trips: u32, rtt: u64) -> Duration {
     let mut config = quiet();
     config.probe_timeout_round_trips = round_trips;

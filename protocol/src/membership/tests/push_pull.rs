@@ -204,7 +204,8 @@ fn versions(protocol: [u8; 3], application: [u8; 3]) -> Versions {
 
 #[test]
 fn clusters_with_incompatible_versions_do_not_merge() {
-    // Each case has the application versions of this node, those of the peer, and whether they are compatible.
+    // Each case has the application versions of this node, those of the peer, and whether they are
+    // compatible.
     let p = [1, 5, 2];
     let cases = [
         ((0, 0, 0), versions(p, [0, 0, 0]), true),

@@ -6,7 +6,8 @@ use super::*;
 use crate::membership::{StreamRequestKind, StreamResponse};
 use crate::wire::WireFormat;
 
-/// Returns the default settings for reconnecting, without periodic push/pulls, which would have the same effect.
+/// Returns the default settings for reconnecting, without periodic push/pulls, which would have the
+/// same effect.
 fn reconnecting() -> Config {
     let mut config = quiet();
     config.reconnect_interval = secs(30);
@@ -350,7 +351,8 @@ fn two_halves_merge_with_few_exchanges() {
     net.lose_nothing();
     let everybody: Vec<usize> = (0..2 * HALF).collect();
     assert!(net.until(secs(300), |net| net.agree_on(&everybody)).is_some());
-    // About one exchange per member is needed, since each one looks for the other half at its own time.
+    // About one exchange per member is needed, since each one looks for the other half at its own
+    // time.
     let exchanges = push_pulls(&net) - before;
     assert!(exchanges <= 2 * 2 * HALF as u64, "{exchanges}");
 }
@@ -407,7 +409,8 @@ fn a_dead_member_that_pings_receives_a_suspicion() {
     }
     assert!(suspicions(&mut one).0 <= 32);
     assert!(one.drops(DropReason::TooManyAnswers) >= 68);
-    // A member that counts as left, but sends a ping, gets a suspicion too. Its leave message may be forged.
+    // A member that counts as left, but sends a ping, gets a suspicion too. Its leave message may
+    // be forged.
     one.receive(2, &[dead("n2", 1, "n2")]);
     one.advance(secs(2));
     one.sent();

@@ -94,8 +94,8 @@ fn members_of_earlier_releases_receive_a_leave_message_first() {
     assert_eq!(sent.iter().filter(is_leave_message).count(), 3, "{sent:?}");
 }
 
-/// A member that still lists the former address can miss all direct announcements. It may have moved too, so the
-/// announcement goes to the address in its own record.
+/// A member that still lists the former address can miss all direct announcements. It may have
+/// moved too, so the announcement goes to the address in its own record.
 #[test]
 fn a_member_that_lists_a_former_address_receives_the_move_again() {
     let mut one = SingleNode::with_members(quiet(), 3);
@@ -140,8 +140,8 @@ fn a_joining_node_with_the_address_of_the_seed_is_rejected_and_reported() {
     assert_eq!(one.machine.explain("n7", one.now), None);
 }
 
-/// Returns the findings about `n1` after three failed probes. `during` runs in each probe, with the sequence of its
-/// ping.
+/// Returns the findings about `n1` after three failed probes. `during` runs in each probe, with the
+/// sequence of its ping.
 fn findings_about_n1(
     one: &mut SingleNode,
     mut during: impl FnMut(&mut SingleNode, u32),

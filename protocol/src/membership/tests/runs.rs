@@ -31,7 +31,8 @@ fn a_quick_restart_changes_the_run_id_and_causes_no_other_event() {
     }
 }
 
-/// Neither process exchanges a state with a member that lists its earlier run, and the view digests are equal.
+/// Neither process exchanges a state with a member that lists its earlier run, and the view digests
+/// are equal.
 #[test]
 fn two_nodes_that_restart_together_show_their_new_runs() {
     for seed in 0..8 {
@@ -58,7 +59,8 @@ fn a_member_without_extensions_is_asked_three_times() {
     assert_eq!(net.log.iter().filter(asks).count(), 3);
 }
 
-/// Until the new process has refuted, a late copy of the earlier run's proven death would apply to it.
+/// Until the new process has refuted, a late copy of the earlier run's proven death would apply to
+/// it.
 #[test]
 fn a_member_receives_the_death_of_its_run_at_another_address_at_once() {
     // In a small cluster, the buddy system sends each suspicion to its member in any case.

@@ -24,7 +24,8 @@ fn time_of_death(one: &mut SingleNode) -> Duration {
     panic!("it never dies");
 }
 
-/// The settings of the dogpile test in Go: an interval of 100 ms, a multiplier of 5, and at most twice the minimum.
+/// The settings of the dogpile test in Go: an interval of 100 ms, a multiplier of 5, and at most
+/// twice the minimum.
 fn dogpile() -> Config {
     let mut config = quiet();
     config.probe_interval = ms(100);

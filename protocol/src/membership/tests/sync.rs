@@ -171,8 +171,8 @@ fn forged_digests_cost_a_bounded_number_of_syncs_and_are_reported() {
     assert_eq!(one.machine.stats().disagreements, reported);
 }
 
-/// Returns the maximum number of syncs. Normally they start at most every sixteen gossip times of 300 ms. The first
-/// ones, and those that follow a large difference, start earlier.
+/// Returns the maximum number of syncs. Normally they start at most every sixteen gossip times of
+/// 300 ms. The first ones, and those that follow a large difference, start earlier.
 fn most_syncs(seconds: u32) -> u32 {
     8 + 5 + seconds * 1000 / 4800 + 1
 }

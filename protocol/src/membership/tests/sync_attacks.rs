@@ -244,7 +244,8 @@ fn members_that_never_agree_cost_little_and_are_reported() {
     }
 }
 
-/// If the packets of a member come from another address than it announces, its digests do not count.
+/// If the packets of a member come from another address than it announces, its digests do not
+/// count.
 #[test]
 fn a_member_whose_digests_do_not_count_gets_whole_states() {
     let mut config = Config::lan();

@@ -401,8 +401,8 @@ fn apply(one: &mut SingleNode, input: &Input) {
 }
 
 proptest! {
-    /// An incarnation decreases only after a change of the name's owner or after a reap. Changes are forwarded. The
-    /// harness checks the other invariants.
+    /// An incarnation decreases only after a change of the name's owner or after a reap. Changes
+    /// are forwarded. The harness checks the other invariants.
     #[test]
     #[ignore = "slow"]
     fn no_message_lowers_the_incarnation_of_a_member(all in prop::collection::vec(any_input(), 1..60)) {
@@ -432,7 +432,8 @@ proptest! {
     }
 }
 
-/// Sends the queued announcements of the node to `by`. Returns the incarnation that `by` then has for the node.
+/// Sends the queued announcements of the node to `by`. Returns the incarnation that `by` then has
+/// for the node.
 fn incarnation_seen(one: &SingleNode, by: &mut Membership) -> u32 {
     for update in one.queued() {
         by.handle_packet(&peer(0), &update.bytes, one.now).unwrap();

@@ -18,7 +18,8 @@ fn receiver(sent: &Sent) -> usize {
     (0..200).find(|i| addr(*i) == sent.to.addr).unwrap()
 }
 
-/// Returns the numbers of packets to the own zone and to other zones that start with this kind of message.
+/// Returns the numbers of packets to the own zone and to other zones that start with this kind of
+/// message.
 fn counts(net: &Net, kind: MessageKind) -> (usize, usize) {
     let sent = net.log.iter().filter(|(_, sent)| sent.kinds()[0] == kind);
     let (far, near): (Vec<bool>, Vec<bool>) =
@@ -220,8 +221,9 @@ fn only_a_node_that_stays_alone_in_its_zone_reports_that() {
 
 /// Members without a zone are on the ring of each zone, but do not forward along these rings.
 ///
-/// For example, n11 and n12 without a zone are both predecessors of n15, but their successors end at n14. Links from
-/// other zones reach two members of a zone in any case, so the test has three such gaps in the same zone.
+/// For example, n11 and n12 without a zone are both predecessors of n15, but their successors end
+/// at n14. Links from other zones reach two members of a zone in any case, so the test has three
+/// such gaps in the same zone.
 #[test]
 fn members_without_a_zone_interrupt_no_broadcast() {
     for without_zone in [[11, 12], [23, 24], [32, 33]] {

@@ -1,7 +1,7 @@
 //! Broadcasts that the application supplies itself, as in Go.
 //!
-//! The application decides how often it supplies a broadcast, and whether it forwards those of others. A node that
-//! supplies bytes which it has not received before is their author.
+//! The application decides how often it supplies a broadcast, and whether it forwards those of
+//! others. A node that supplies bytes which it has not received before is their author.
 
 use std::collections::VecDeque;
 
@@ -30,7 +30,8 @@ impl Membership {
         received.push_back(self.members.hash(payload));
     }
 
-    /// Sends a broadcast that the application has supplied for a member of the own zone to other zones, too.
+    /// Sends a broadcast that the application has supplied for a member of the own zone to other
+    /// zones, too.
     pub(super) fn send_supplied_across_zones(&mut self, payload: &Bytes) {
         if self.config.zone.is_empty() {
             return;

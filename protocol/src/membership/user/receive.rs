@@ -1,10 +1,11 @@
 //! User broadcasts: messages from the application of one member to the applications of all others.
 //!
-//! A member that receives a broadcast for the first time delivers it to its application and forwards it. In Go, only
-//! the original sender sends a broadcast, and Serf adds the forwarding.
+//! A member that receives a broadcast for the first time delivers it to its application and
+//! forwards it. In Go, only the original sender sends a broadcast, and Serf adds the forwarding.
 //!
-//! An application gets each broadcast at most once, however late another copy arrives. Each member forwards a broadcast
-//! once. After [`MAX_HOPS`] members, it is not forwarded any more. `seen` stores which broadcasts have arrived.
+//! An application gets each broadcast at most once, however late another copy arrives. Each member
+//! forwards a broadcast once. After [`MAX_HOPS`] members, it is not forwarded any more. `seen`
+//! stores which broadcasts have arrived.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -15,8 +16,8 @@ use crate::message::{Broadcast, Message};
 use crate::node::NodeId;
 use crate::stats::DropReason;
 
-/// The number of members that may forward a broadcast one after the other. In clusters of any supported size, gossip
-/// needs far fewer.
+/// The number of members that may forward a broadcast one after the other. In clusters of any
+/// supported size, gossip needs far fewer.
 const MAX_HOPS: u8 = 32;
 
 impl Membership {

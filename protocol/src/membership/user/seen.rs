@@ -1,13 +1,15 @@
 //! Stores which user broadcasts have arrived, so that each one is delivered once.
 //!
-//! The original sender (the *origin*) numbers its broadcasts. A [`Window`] covers some of these numbers. Its lower
-//! numbers are *closed*: any further broadcast with such a number counts as a repetition. For each higher number, the
-//! window has a bit. If no number is missing, all are closed, and no memory is needed for bits.
+//! The original sender (the *origin*) numbers its broadcasts. A [`Window`] covers some of these
+//! numbers. Its lower numbers are *closed*: any further broadcast with such a number counts as a
+//! repetition. For each higher number, the window has a bit. If no number is missing, all are
+//! closed, and no memory is needed for bits.
 //!
 //! Nothing proves who sent a broadcast, so a peer can forge numbers and names:
 //!
-//! - A number far ahead opens another window. A window grows, and finally closes missing numbers, only while many
-//!   of its numbers arrive. So a few forged numbers neither use much memory nor suppress real broadcasts.
+//! - A number far ahead opens another window. A window grows, and finally closes missing numbers,
+//!   only while many of its numbers arrive. So a few forged numbers neither use much memory nor
+//!   suppress real broadcasts.
 //! - An origin has few windows. The window with the most received numbers is never replaced.
 //! - Origins that are not members replace only each other.
 
@@ -19,16 +21,19 @@ use crate::node::NodeId;
 
 /// The maximum number of origins that are not members. A further one replaces the oldest.
 const MAX_NON_MEMBERS: usize = 4096;
-/// The number of sequence numbers for which any window can have bits, and by which a window grows at once.
+/// The number of sequence numbers for which any window can have bits, and by which a window grows
+/// at once.
 const WIDTH: u64 = 4096;
-/// The width of a grown window. At the default rate, it outlasts the wait for the late copy of a missing broadcast.
+/// The width of a grown window. At the default rate, it outlasts the wait for the late copy of a
+/// missing broadcast.
 const MAX_WIDTH: u64 = 1 << 17;
 /// A window grows only if at least one in this many of its numbers has arrived.
 const MAX_SPARSENESS: u64 = 16;
-/// The maximum number of windows of an origin. It needs one for each of its last runs, and for numbers that are far
-/// apart.
+/// The maximum number of windows of an origin. It needs one for each of its last runs, and for
+/// numbers that are far apart.
 const MAX_WINDOWS: usize = 8;
-/// The highest accepted sequence number. Only forged numbers are higher, and calculations with them could overflow.
+/// The highest accepted sequence number. Only forged numbers are higher, and calculations with them
+/// could overflow.
 const MAX_SEQUENCE: u64 = u64::MAX / 2;
 
 /// The broadcasts that have arrived, by origin.
@@ -54,8 +59,8 @@ struct Window {
     epoch: u32,
     /// The lowest number that the window covers. A multiple of 64.
     first: u64,
-    /// The end of the closed numbers, which start at `first`. They have arrived, or would be too late. A multiple of
-    /// 64.
+    /// The end of the closed numbers, which start at `first`. They have arrived, or would be too
+    /// late. A multiple of 64.
     floor: u64,
     /// Bit `i` shows whether the number `floor + i` has arrived.
     bits: Vec<u64>,
@@ -104,8 +109,8 @@ impl SeenBroadcasts {
         }
     }
 
-    /// Searches the origins for former members. The next search is due when the number of origins has doubled. So on
-    /// average, the cost for each new origin is constant.
+    /// Searches the origins for former members. The next search is due when the number of origins
+    /// has doubled. So on average, the cost for each new origin is constant.
     fn remove_former_members(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.non_members = self.origins.keys().filter(|id| !is_member(id)).cloned().collect();
         self.limit_non_members(is_member);
@@ -141,7 +146,8 @@ impl Origin {
         true
     }
 
-    /// Returns a new window for that number. If the origin has [`MAX_WINDOWS`] windows, one of them is removed.
+    /// Returns a new window for that number. If the origin has [`MAX_WINDOWS`] windows, one of them
+    /// is removed.
     fn open(&mut self, epoch: u32, sequence: u64) -> Window {
         if self.windows.len() == MAX_WINDOWS {
             // The largest window stays. A window with one number far ahead, which may be forged,
@@ -181,7 +187,8 @@ impl Window {
     /// Returns whether the window can store a number that it does not contain yet.
     fn has_room_for(&self, sequence: u64) -> bool {
         match sequence.checked_sub(self.floor) {
-            // The number is below the window. The window can grow downwards until it closes numbers.
+            // The number is below the window. The window can grow downwards until it closes
+            // numbers.
             None => self.floor == self.first && self.end() - sequence <= WIDTH - 64,
             Some(above) if above < WIDTH || sequence < self.end() => true,
             Some(above) => sequence < self.end() + WIDTH && self.ones * MAX_SPARSENESS > above,
@@ -288,7 +295,8 @@ mod tests {
     fn a_late_copy_never_counts_as_new() {
         for start in [1, 70_000] {
             let mut seen = SeenBroadcasts::new(1);
-            // One in a hundred broadcasts is lost, and each pair of neighbours arrives in the reverse order.
+            // One in a hundred broadcasts is lost, and each pair of neighbours arrives in the
+            // reverse order.
             let made = (start..start + 2 * MAX_WIDTH).map(|n| n ^ 1).filter(|n| n % 100 != 0);
             let made: Vec<u64> = made.collect();
             assert!(made.iter().all(|n| insert(&mut seen, "a", 1, *n)));

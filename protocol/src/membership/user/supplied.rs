@@ -1,7 +1,8 @@
 //! The broadcasts that the application supplies for each packet, as in Go.
 //!
-//! Their sizes are unknown in advance. So a gossip tick offers all the space that its peer allows, which a large broadcast
-//! needs. The packet itself keeps the safe size, and the remaining broadcasts follow in further packets.
+//! Their sizes are unknown in advance. So a gossip tick offers all the space that its peer allows,
+//! which a large broadcast needs. The packet itself keeps the safe size, and the remaining
+//! broadcasts follow in further packets.
 
 use bytes::Bytes;
 
@@ -47,7 +48,8 @@ impl Membership {
         self.write_or_defer(writer, to, &accepted);
     }
 
-    /// Writes a further packet. It takes or drops the first broadcast, so the packets come to an end.
+    /// Writes a further packet. It takes or drops the first broadcast, so the packets come to an
+    /// end.
     pub(crate) fn write_supplied(
         &mut self,
         writer: &mut PacketWriter<'_>,
@@ -60,7 +62,8 @@ impl Membership {
         true
     }
 
-    /// Writes the broadcasts that fit. The application counts the others as sent too, so they get a further packet.
+    /// Writes the broadcasts that fit. The application counts the others as sent too, so they get a
+    /// further packet.
     fn write_or_defer(&mut self, writer: &mut PacketWriter<'_>, to: &Peer, payloads: &[Bytes]) {
         let mut deferred = Vec::new();
         for payload in payloads {

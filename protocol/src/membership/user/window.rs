@@ -1,15 +1,18 @@
-//! The number of its own broadcasts that a node accepts before it can have received those of other senders.
+//! The number of its own broadcasts that a node accepts before it can have received those of other
+//! senders.
 //!
-//! Every node forwards every broadcast, so the queue of each node must have room for the broadcasts of all senders. A
-//! sender waits while its queue is long. But if many members start at once, their queues are all empty at first.
+//! Every node forwards every broadcast, so the queue of each node must have room for the broadcasts
+//! of all senders. A sender waits while its queue is long. But if many members start at once, their
+//! queues are all empty at first.
 //!
-//! So a sender accepts its broadcasts in *windows*. A window ends one gossip interval after its first round. It has the
-//! sender's share of the queue. A sender that has received few broadcasts meanwhile gets a larger next window, so a lone
-//! sender soon uses the whole budget.
+//! So a sender accepts its broadcasts in *windows*. A window ends one gossip interval after its
+//! first round. It has the sender's share of the queue. A sender that has received few broadcasts
+//! meanwhile gets a larger next window, so a lone sender soon uses the whole budget.
 
 use std::time::{Duration, Instant};
 
-/// The smallest share of the queue. In a large cluster, a smaller one would delay every short burst.
+/// The smallest share of the queue. In a large cluster, a smaller one would delay every short
+/// burst.
 const MIN_SHARE: usize = 64;
 
 /// The counts of the current window.
@@ -39,7 +42,8 @@ impl Window {
         }
     }
 
-    /// Returns whether the window is full, for a queue of `capacity` broadcasts in a cluster of this size.
+    /// Returns whether the window is full, for a queue of `capacity` broadcasts in a cluster of
+    /// this size.
     pub(super) fn is_full(&self, capacity: usize, members: usize) -> bool {
         let share = (capacity / members.max(1)).max(MIN_SHARE);
         self.accepted >= share.saturating_add(self.extra)

@@ -1,7 +1,8 @@
 //! The bodies of Go `memberlist`'s messages, with the fields that Go declares (`net.go`).
 //!
-//! `convert` checks the bodies, and converts them to messages. A struct is written as a map with its keys in ascending
-//! order. It can be read from a map in any order, or from an array in the order of declaration.
+//! `convert` checks the bodies, and converts them to messages. A struct is written as a map with
+//! its keys in ascending order. It can be read from a map in any order, or from an array in the
+//! order of declaration.
 
 use std::borrow::Cow;
 
@@ -105,8 +106,8 @@ impl<'a> Field<'a> for Bytes<'a> {
     }
 }
 
-/// Declares a body: its fields in the order of the wire, each with its key, then the order of declaration. A field with
-/// `omit` is omitted if it is zero.
+/// Declares a body: its fields in the order of the wire, each with its key, then the order of
+/// declaration. A field with `omit` is omitted if it is zero.
 macro_rules! body {
     (
         $(#[$doc:meta])*
@@ -146,8 +147,8 @@ macro_rules! body {
                 Container::Nil => {}
                 Container::Map(len) => {
                     let mut left = len;
-                    // Most maps have the fields in Go's order, which is faster to read. The loop reads all other
-                    // fields.
+                    // Most maps have the fields in Go's order, which is faster to read. The loop
+                    // reads all other fields.
                     $( const { assert!($key.len() < 32) };
                     if left > 0 && from.skip_key($key) {
                         left -= 1;
@@ -195,7 +196,8 @@ macro_rules! body {
 body! {
     /// The body of type 0.
     Ping<'a> {
-        /// The version of the native format that the sender also reads. Go does not have this field, and ignores it.
+        /// The version of the native format that the sender also reads. Go does not have this
+        /// field, and ignores it.
         native: u8 = "NativeWire" omit,
         /// The name of the pinged node. Empty accepts any node.
         node: Text<'a> = "Node",
@@ -400,7 +402,8 @@ mod tests {
             let read = suspect_or_dead(&[b"\x83", a, b, c, b"behind"].concat());
             assert_eq!(read, (Ok(("f".into(), 7, "n".into())), 6), "{order:?}");
         }
-        // The same field twice, once with its key in another string family, and a field with another name.
+        // The same field twice, once with its key in another string family, and a field with
+        // another name.
         let wide = b"\xD9\x04From\xA1g";
         let read = suspect_or_dead(&[b"\x84", from.as_slice(), wide, b"\xA2No\x01", node].concat());
         assert_eq!(read, (Ok(("g".into(), 0, "n".into())), 0));

@@ -73,7 +73,8 @@ fn native(announced: bool) -> u8 {
     if announced { NATIVE_VERSION } else { 0 }
 }
 
-/// Appends `type | body`, if `out` then has at most `limit` bytes. Otherwise returns `false`, without a change.
+/// Appends `type | body`, if `out` then has at most `limit` bytes. Otherwise returns `false`,
+/// without a change.
 pub(crate) fn encode_part(message: &Message<'_>, limit: usize, out: &mut Vec<u8>) -> bool {
     let before = out.len();
     match message {

@@ -1,9 +1,9 @@
-//! LZW as in Go `memberlist`: least significant bit first, literals of 8 bits, codes of 9 to 12 bits (Go
-//! `compress/lzw`).
+//! LZW as in Go `memberlist`: least significant bit first, literals of 8 bits, codes of 9 to
+//! 12 bits (Go `compress/lzw`).
 //!
-//! The output must equal Go's output. Encoders differ in when they reset a full table, so this crate has its own
-//! encoder. It uses a hash table of (prefix, byte), as Go does. The decoder stores the last byte and the prefix of each
-//! code, and expands codes from the end.
+//! The output must equal Go's output. Encoders differ in when they reset a full table, so this
+//! crate has its own encoder. It uses a hash table of (prefix, byte), as Go does. The decoder
+//! stores the last byte and the prefix of each code, and expands codes from the end.
 
 use crate::wire::compress::CompressionError;
 
@@ -124,7 +124,8 @@ impl Encoder {
     }
 }
 
-/// Counts a written code. Returns the number of the next entry, or `None` if the full table was reset.
+/// Counts a written code. Returns the number of the next entry, or `None` if the full table was
+/// reset.
 fn next_code(codes: &mut Codes, bits: &mut BitWriter<'_>) -> Option<u16> {
     codes.last += 1;
     if codes.last == codes.overflow {
@@ -166,7 +167,8 @@ struct Table {
     prefix: [u16; TABLE_SIZE],
 }
 
-/// Decompresses several pieces of content with the same memory. A packet may have many small compressed messages.
+/// Decompresses several pieces of content with the same memory. A packet may have many small
+/// compressed messages.
 #[derive(Default)]
 pub struct Decoder {
     table: Option<Box<Table>>,
@@ -182,7 +184,8 @@ impl Decoder {
     /// Appends the decompressed content to `out`. Bytes after the end code are ignored.
     ///
     /// # Errors
-    /// Fails if the content exceeds `limit` bytes, or if the codes are invalid or have no end. `out` is then unchanged.
+    /// Fails if the content exceeds `limit` bytes, or if the codes are invalid or have no end.
+    /// `out` is then unchanged.
     pub fn decode(
         &mut self,
         compressed: &[u8],
@@ -250,7 +253,8 @@ fn decode_codes(
 }
 
 impl Table {
-    /// Appends the content of a code, and returns its first byte. `None` if the content exceeds `left`.
+    /// Appends the content of a code, and returns its first byte. `None` if the content exceeds
+    /// `left`.
     fn unroll(
         &self,
         code: u16,
@@ -260,8 +264,8 @@ impl Table {
         out: &mut Vec<u8>,
     ) -> Option<u8> {
         let at = out.len();
-        // The newest code is not in the table yet. Its content is the content of the last code, followed by the first
-        // byte of that content.
+        // The newest code is not in the table yet. Its content is the content of the last code,
+        // followed by the first byte of that content.
         let unfinished = code == newest && last != NONE;
         let mut walk = if unfinished { last } else { code };
         if unfinished {

@@ -1,8 +1,8 @@
 //! The format of HashiCorp's Go `memberlist`: MessagePack bodies, compounds, CRC and LZW.
 //!
-//! `docs/WIRE.md` lists what Go accepts and this library rejects. The layers of a packet are, from the outside: CRC,
-//! compression, compound. Compression and compounds can be nested. Each direction of a stream has one message, which
-//! may be compressed as a whole.
+//! `docs/WIRE.md` lists what Go accepts and this library rejects. The layers of a packet are, from
+//! the outside: CRC, compression, compound. Compression and compounds can be nested. Each direction
+//! of a stream has one message, which may be compressed as a whole.
 
 pub mod body;
 mod convert;

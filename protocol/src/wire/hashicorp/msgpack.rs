@@ -1,7 +1,8 @@
 //! MessagePack, as far as Go `memberlist` writes and reads it.
 //!
-//! This module writes only maps, strings of the "raw" family and the shortest integers. Old nodes cannot read `str8`
-//! and `bin`, so these are never written. It reads everything that Go's codec reads:
+//! This module writes only maps, strings of the "raw" family and the shortest integers. Old nodes
+//! cannot read `str8` and `bin`, so these are never written. It reads everything that Go's codec
+//! reads:
 //!
 //! - integers, strings and byte arrays of any family,
 //! - byte arrays as arrays of small numbers,
@@ -16,7 +17,8 @@ use rmp::Marker;
 
 /// The highest number of values in one object, including nested ones. It is a safety limit.
 ///
-/// Normal objects have about twenty. In a byte array that is encoded as an array, each number counts.
+/// Normal objects have about twenty. In a byte array that is encoded as an array, each number
+/// counts.
 const MAX_VALUES: u32 = 4096;
 /// The depth of nested containers at which Go's codec fails.
 const MAX_DEPTH: u32 = 1024;
@@ -187,8 +189,8 @@ impl<'a> Reader<'a> {
         Ok(key)
     }
 
-    /// Skips this key if it comes next in Go's encoding, and returns whether it did. The key must be shorter than 32
-    /// bytes.
+    /// Skips this key if it comes next in Go's encoding, and returns whether it did. The key must
+    /// be shorter than 32 bytes.
     #[inline]
     pub fn skip_key(&mut self, key: &str) -> bool {
         let Some((&marker, behind)) = self.rest().split_first() else {
@@ -219,7 +221,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a byte array, which can be nil. Go's codec also accepts an array of numbers, and even a map of them.
+    /// Reads a byte array, which can be nil. Go's codec also accepts an array of numbers, and even
+    /// a map of them.
     pub fn bytes(&mut self) -> Read<Option<Cow<'a, [u8]>>> {
         let marker = self.marker()?;
         if let Some(raw) = self.raw(marker)? {
@@ -242,7 +245,8 @@ impl<'a> Reader<'a> {
         if len == 0 {
             return Ok(Vec::new());
         }
-        // Each number needs a byte of the input, and counts as a value, so `len` cannot allocate much memory.
+        // Each number needs a byte of the input, and counts as a value, so `len` cannot allocate
+        // much memory.
         self.nested(|reader| (0..len).map(|_| reader.unsigned()).collect())
     }
 

@@ -1,8 +1,8 @@
-//! Go's packets: compounds, LZW and CRC (Go `makeCompoundMessage`, `compressPayload`, `rawSendMsgPacket`,
-//! `handleCommand`).
+//! Go's packets: compounds, LZW and CRC (Go `makeCompoundMessage`, `compressPayload`,
+//! `rawSendMsgPacket`, `handleCommand`).
 //!
-//! Two safety limits do not exist in Go: the decompressed content of all layers together must fit a datagram, and
-//! layers are nested at most eight deep.
+//! Two safety limits do not exist in Go: the decompressed content of all layers together must fit a
+//! datagram, and layers are nested at most eight deep.
 
 use std::ops::Range;
 
@@ -25,7 +25,8 @@ pub(crate) const COMPOUND_BYTES: usize = 2;
 pub(crate) const PART_BYTES: usize = 2;
 /// The longest decompressed content of a packet: that of the largest UDP datagram.
 const MAX_INFLATED_BYTES: usize = 65_507;
-/// The maximum depth of nested compounds and compressed messages. Normal packets have a depth of two.
+/// The maximum depth of nested compounds and compressed messages. Normal packets have a depth of
+/// two.
 const MAX_NESTING: u32 = 8;
 
 /// The lengths of the parts that a packet has so far.
@@ -68,7 +69,8 @@ pub(crate) struct Lzw {
 }
 
 impl Lzw {
-    /// Replaces the message `buf[from..]` by its compressed form, even if that is longer, as Go does on streams.
+    /// Replaces the message `buf[from..]` by its compressed form, even if that is longer, as Go
+    /// does on streams.
     pub(crate) fn replace(&mut self, buf: &mut Vec<u8>, from: usize) {
         let end = buf.len();
         self.append(buf, from);
@@ -96,7 +98,8 @@ impl Lzw {
     }
 }
 
-/// Completes the packet `buf[start..]`. It has the space for the checksum, if there is one, and then the parts.
+/// Completes the packet `buf[start..]`. It has the space for the checksum, if there is one, and
+/// then the parts.
 pub(crate) fn finish_packet(
     buf: &mut Vec<u8>,
     start: usize,

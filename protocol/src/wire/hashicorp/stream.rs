@@ -1,9 +1,9 @@
-//! Go's streams: each direction has one message without a length before it (Go `readStream`, `readRemoteState`,
-//! `sendLocalState`, `readUserMsg`).
+//! Go's streams: each direction has one message without a length before it (Go `readStream`,
+//! `readRemoteState`, `sendLocalState`, `readUserMsg`).
 //!
-//! Received bytes are read object by object. An incomplete object shows how many bytes it needs at least, and is only
-//! read again after they have arrived. So reading takes linear time. One safety limit does not exist in Go: an object
-//! has at most 128 KiB, unless it is a compressed message.
+//! Received bytes are read object by object. An incomplete object shows how many bytes it needs at
+//! least, and is only read again after they have arrived. So reading takes linear time. One safety
+//! limit does not exist in Go: an object has at most 128 KiB, unless it is a compressed message.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -75,10 +75,11 @@ pub(crate) struct MessageReader {
     permission: Permission,
     next: Next,
     failed: Option<StreamError>,
-    /// Whether the message is an ack with the extra field of a node that also reads the native format.
+    /// Whether the message is an ack with the extra field of a node that also reads the native
+    /// format.
     pub(crate) announces_native: bool,
-    /// How often an object was read, and the total number of bytes in these attempts. Tests check that reading takes
-    /// linear time.
+    /// How often an object was read, and the total number of bytes in these attempts. Tests check
+    /// that reading takes linear time.
     #[cfg(test)]
     pub(crate) tried: (usize, usize),
 }
@@ -187,7 +188,8 @@ impl MessageReader {
         }
     }
 
-    /// Returns the bytes of the message that were read, wait to be read, or wait to be decompressed.
+    /// Returns the bytes of the message that were read, wait to be read, or wait to be
+    /// decompressed.
     pub(crate) fn pending_bytes(&self) -> usize {
         let claimed = if let Permission::Requested(len) = self.permission { len } else { 0 };
         self.read + self.arrived.len() + claimed
@@ -342,7 +344,8 @@ impl MessageReader {
         read: impl FnOnce(&mut Reader<'_>) -> Result<T, ReadError>,
     ) -> Result<Option<T>, StreamError> {
         let room = self.limits.max_message_bytes.saturating_sub(self.read);
-        // The limits apply even if more bytes have arrived, so that the result does not depend on how they were split.
+        // The limits apply even if more bytes have arrived, so that the result does not depend on
+        // how they were split.
         let held = self.arrived.len().min(limit).min(room);
         let mut reader = Reader::new(&self.arrived[..held]);
         let value = read(&mut reader);
@@ -396,7 +399,8 @@ impl MessageReader {
                 _ => Err(CompressionError::Malformed),
             };
             if inflated.is_ok() && asks && content.len() > FREE_INFLATED_BYTES {
-                // The content is decompressed again after the permission. Counting its bytes takes as long.
+                // The content is decompressed again after the permission. Counting its bytes takes
+                // as long.
                 permission = Permission::Requested(content.len());
                 return Err(ReadError::Truncated { needs: from.position() });
             }

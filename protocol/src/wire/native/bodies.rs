@@ -89,10 +89,12 @@ body! {
     }
 }
 
-/// The extensions at the end of an alive message, as a byte string. Nothing is written if there are none.
+/// The extensions at the end of an alive message, as a byte string. Nothing is written if there are
+/// none.
 pub(super) struct ExtensionField<'a>(pub(super) &'a [u8]);
 
-/// The result for a truncated field: the type of an extension without its length, which is malformed.
+/// The result for a truncated field: the type of an extension without its length, which is
+/// malformed.
 const CUT_OFF: &[u8] = &[0];
 
 impl<'a> Field<'a> for ExtensionField<'a> {

@@ -1,10 +1,12 @@
-//! The encoding of single fields: bincode 2's standard configuration, which `docs/WIRE.md` specifies.
+//! The encoding of single fields: bincode 2's standard configuration, which `docs/WIRE.md`
+//! specifies.
 //!
-//! A number up to 250 is one byte. The bytes 251, 252 and 253 precede a number of two, four or eight bytes, in
-//! little-endian order. Byte strings and texts are their length and their bytes. Values borrow from the input, so no
-//! length in the input can allocate memory.
+//! A number up to 250 is one byte. The bytes 251, 252 and 253 precede a number of two, four or
+//! eight bytes, in little-endian order. Byte strings and texts are their length and their bytes.
+//! Values borrow from the input, so no length in the input can allocate memory.
 //!
-//! This code does not call bincode, because it takes half of bincode's time for a message, and bincode gets no more releases.
+//! This code does not call bincode, because it takes half of bincode's time for a message, and
+//! bincode gets no more releases.
 
 use crate::field_error::BodyError;
 

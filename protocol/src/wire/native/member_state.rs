@@ -1,4 +1,5 @@
-//! The bodies for member state: pushes in packets, and pulls on streams. `docs/WIRE.md` specifies the bytes.
+//! The bodies for member state: pushes in packets, and pulls on streams. `docs/WIRE.md` specifies
+//! the bytes.
 
 use super::fields::{Field, Fields};
 use crate::field_error::BodyError;
@@ -12,7 +13,8 @@ pub(crate) const MAX_VALUE_BYTES: usize = 64 * 1024;
 const COMPARE: u8 = 1;
 /// Bit 1 of the flags of a push: the receiver should not wait for further pushes before it pulls.
 const AT_ONCE: u8 = 2;
-/// Bit 2 of the flags of a push: the sender cannot pull from the receiver, which should deliver its own map.
+/// Bit 2 of the flags of a push: the sender cannot pull from the receiver, which should deliver its
+/// own map.
 const DELIVER: u8 = 4;
 /// Bit 1 of the flags of a pull: deltas for the server follow, instead of versions.
 const DELIVERS: u8 = 2;
@@ -117,7 +119,8 @@ pub(crate) struct Delta<'a> {
 }
 
 impl<'a> Delta<'a> {
-    /// Appends a delta if `out` then has at most `limit` bytes. Otherwise returns `false`, without a change.
+    /// Appends a delta if `out` then has at most `limit` bytes. Otherwise returns `false`, without
+    /// a change.
     ///
     /// Each piece consists of encoded entries.
     pub(crate) fn write<'e>(
@@ -238,7 +241,8 @@ impl<'a> Push<'a> {
     }
 }
 
-/// Whether the answer to a pull has large changes. Servers of releases up to 0.1.2 treat all values as `Always`.
+/// Whether the answer to a pull has large changes. Servers of releases up to 0.1.2 treat all values
+/// as `Always`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LargeChanges {
     /// The answer has no notices. Clients of releases up to 0.1.2 ask for this.

@@ -1,4 +1,5 @@
-//! Native packets: a header, then parts, which may be compressed together. Messages borrow from the packet.
+//! Native packets: a header, then parts, which may be compressed together. Messages borrow from the
+//! packet.
 
 use super::{
     LengthError, MAGIC, VERSION, decode_announcement, decode_body, decode_with_evidence,
@@ -17,7 +18,8 @@ const CHECKSUM_BYTES: usize = 4;
 const HAS_CHECKSUM: u8 = 1;
 /// Bit 1 of the flags: the parts are compressed.
 const IS_COMPRESSED: u8 = 2;
-/// The maximum size in bytes of the decompressed parts. This is the content of the largest UDP datagram.
+/// The maximum size in bytes of the decompressed parts. This is the content of the largest UDP
+/// datagram.
 const MAX_PARTS_BYTES: usize = 65_507;
 
 /// Returns the length of the header in bytes.
@@ -75,8 +77,8 @@ pub fn inflate<'a>(packet: &'a [u8], scratch: &'a mut Vec<u8>) -> Result<&'a [u8
 /// Checks the header and the checksum of a packet, and returns its messages.
 ///
 /// # Errors
-/// Fails if the packet as a whole cannot be read: a truncated header, damage, another format or version, or compression
-/// (see [`inflate`]).
+/// Fails if the packet as a whole cannot be read: a truncated header, damage, another format or
+/// version, or compression (see [`inflate`]).
 pub fn read_packet(packet: &[u8]) -> Result<PacketMessages<'_>, PacketError> {
     let (flags, rest) = read_header(packet)?;
     if flags & IS_COMPRESSED != 0 {
@@ -127,9 +129,11 @@ pub struct PacketMessages<'a> {
 }
 
 impl<'a> PacketMessages<'a> {
-    /// Returns an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a [`Message::Alive`].
+    /// Returns an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a
+    /// [`Message::Alive`].
     ///
-    /// The same holds for [`Message::WitnessedSuspect`], [`Message::ProvenDead`] and [`Message::LeaveOfRun`].
+    /// The same holds for [`Message::WitnessedSuspect`], [`Message::ProvenDead`] and
+    /// [`Message::LeaveOfRun`].
     #[must_use]
     pub fn with_extensions(self) -> Self {
         Self { extended: true, ..self }

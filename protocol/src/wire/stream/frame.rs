@@ -12,9 +12,9 @@ const PREAMBLE_BYTES: usize = 2;
 
 /// Takes bytes as they arrive, and returns whole payloads.
 ///
-/// After each [`push`](Self::push), call [`next_frame`](Self::next_frame) until it returns `None`. Then at most
-/// [`StreamLimits::max_frame_bytes`] and a header remain in memory. After an error the stream is lost: further bytes
-/// are ignored, and each call returns the error again.
+/// After each [`push`](Self::push), call [`next_frame`](Self::next_frame) until it returns `None`.
+/// Then at most [`StreamLimits::max_frame_bytes`] and a header remain in memory. After an error the
+/// stream is lost: further bytes are ignored, and each call returns the error again.
 #[derive(Debug)]
 pub struct FrameReader {
     max_frame_bytes: usize,
@@ -46,8 +46,8 @@ impl FrameReader {
     /// The caller owns the payload, and can decrypt it in place.
     ///
     /// # Errors
-    /// Fails if the stream has another format or version, or if a frame is too large. The announced length is checked
-    /// before the frame arrives.
+    /// Fails if the stream has another format or version, or if a frame is too large. The announced
+    /// length is checked before the frame arrives.
     pub fn next_frame(&mut self) -> Result<Option<BytesMut>, StreamError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -60,7 +60,8 @@ impl FrameReader {
         next.map(|len| len.map(|len| self.arrived.split_to(len)))
     }
 
-    /// Removes the bytes before the next payload. Returns the length of the payload once it is complete.
+    /// Removes the bytes before the next payload. Returns the length of the payload once it is
+    /// complete.
     fn next_len(&mut self) -> Result<Option<usize>, StreamError> {
         if !self.began {
             self.began = take_preamble(&mut self.arrived)?;
@@ -104,7 +105,8 @@ impl FrameReader {
 
 /// Removes the preamble. Returns `false` if it is not complete.
 ///
-/// The first byte is checked alone. A peer with another format may wait for an answer before it sends more.
+/// The first byte is checked alone. A peer with another format may wait for an answer before it
+/// sends more.
 fn take_preamble(arrived: &mut BytesMut) -> Result<bool, StreamError> {
     match arrived.first() {
         Some(&first) if first != native::MAGIC => return Err(StreamError::WrongFormat { first }),

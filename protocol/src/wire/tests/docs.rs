@@ -13,7 +13,8 @@ use crate::wire::{Dialect, PacketWriter, Room};
 
 const FORMAT: Dialect = Dialect::Native;
 
-/// Returns the blocks of the page that have the mark `hex NAME`. In a line, the bytes end at a semicolon.
+/// Returns the blocks of the page that have the mark `hex NAME`. In a line, the bytes end at a
+/// semicolon.
 fn documented() -> BTreeMap<&'static str, Vec<u8>> {
     let mut blocks = BTreeMap::new();
     let mut lines = include_str!("../../../../docs/WIRE.md").lines();

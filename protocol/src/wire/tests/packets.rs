@@ -115,7 +115,8 @@ fn a_part_fits_to_the_last_byte() {
     }
 }
 
-/// The encoder does not measure a body whose length surely fits one byte. Longer bodies get a length of two bytes.
+/// The encoder does not measure a body whose length surely fits one byte. Longer bodies get a
+/// length of two bytes.
 #[test]
 fn the_longest_fields_of_an_alive_fit_at_every_length_of_its_name() {
     for len in 1..=255 {

@@ -153,7 +153,8 @@ fn a_busy_answer_that_is_garbage_is_an_error() {
 #[test]
 fn an_empty_frame_inside_a_message_is_an_error() {
     let nothing = StreamError::Malformed("an empty frame in the middle of a message");
-    // These are a user message, a skipped message, and push/pulls with empty and with unknown frames.
+    // These are a user message, a skipped message, and push/pulls with empty and with unknown
+    // frames.
     for message in [
         ["00000000 00 13 6869", "00000001 00 13"],
         ["00000000 00 63", "00000001 00 63"],

@@ -22,7 +22,8 @@ pub(crate) const BAD_ARGUMENTS: u8 = 2;
 /// The maximum size of a simulated cluster. Memory holds the table of every member.
 const MAX_NODES: i64 = 20_000;
 
-/// Simulates clusters of thousands of members in virtual time: fault search, and experiments of papers
+/// Simulates clusters of thousands of members in virtual time: fault search, and experiments of
+/// papers
 #[derive(Parser, Debug)]
 #[command(name = "simulator", version)]
 pub(crate) struct Args {
@@ -121,7 +122,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         shared: Shared,
     },
-    /// Measure wrong suspicions and detection times on slow, lossy, flapping and half-blocked networks
+    /// Measure wrong suspicions and detection times on slow, lossy, flapping and half-blocked
+    /// networks
     Gray {
         /// The parts to run; all by default
         #[arg(value_enum)]
@@ -219,7 +221,8 @@ pub(crate) struct ExploreArgs {
     /// The range of seeds without its end, such as 0..1000
     #[arg(long, value_name = "A..B", value_parser = seeds)]
     pub(crate) seeds: Range<u64>,
-    /// Use this wire format in every run; in a mixed cluster, half of the processes read Go's format only
+    /// Use this wire format in every run; in a mixed cluster, half of the processes read Go's
+    /// format only
     #[arg(long, value_enum)]
     pub(crate) wire: Option<Wire>,
     /// Disable eager gossip, view digests, delta sync, crash detection and ring probes

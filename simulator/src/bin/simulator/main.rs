@@ -2,7 +2,8 @@
 //!
 //! The exit status is
 //! - 0 if all work was done and everything held;
-//! - 1 if an invariant was broken, a figure was outside its limits (with `--check`), or the work was interrupted;
+//! - 1 if an invariant was broken, a figure was outside its limits (with `--check`), or the work
+//!   was interrupted;
 //! - 2 if the arguments are invalid.
 
 mod args;
@@ -113,7 +114,8 @@ fn run(command: &Command, stop: Stop) -> ExitCode {
     }
 }
 
-/// Stops the work at the first Ctrl-C, and shows the results so far. The second Ctrl-C ends the program.
+/// Stops the work at the first Ctrl-C, and shows the results so far. The second Ctrl-C ends the
+/// program.
 fn stop_on_interrupt(stop: &Stop) -> Result<(), ctrlc::Error> {
     let stop = stop.clone();
     ctrlc::set_handler(move || {

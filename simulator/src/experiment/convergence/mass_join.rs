@@ -1,4 +1,5 @@
-//! A mass join: all processes join through one seed member at the same time, until all list each other.
+//! A mass join: all processes join through one seed member at the same time, until all list each
+//! other.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The time until all members have an update, and until a mass join is complete, compared with the curve of Serf's
-//! convergence simulator.
+//! The time until all members have an update, and until a mass join is complete, compared with the
+//! curve of Serf's convergence simulator.
 
 pub mod mass_join;
 pub mod update;
@@ -40,7 +40,8 @@ pub struct Sizes {
     pub joins: Vec<(usize, usize)>,
     /// Shares of lost packets.
     pub losses: Vec<f64>,
-    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are disabled.
+    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are
+    /// disabled.
     pub ticks_only: bool,
     /// Whether packets need connections.
     pub connections: bool,
@@ -221,8 +222,8 @@ fn row(key: &Job, same: Vec<(Job, Spread)>, connections: bool) -> Row {
     }
 }
 
-/// Returns the seconds until a share of `n` members is reached in Serf's convergence simulator, with the gossip
-/// settings of `config`. The curve is a mean field without a retransmit limit.
+/// Returns the seconds until a share of `n` members is reached in Serf's convergence simulator,
+/// with the gossip settings of `config`. The curve is a mean field without a retransmit limit.
 pub fn serf(config: &Config, n: usize, loss: f64, share: f64) -> f64 {
     let n = n as f64;
     let contact = config.gossip_nodes as f64 / n * (1.0 - loss) * 0.5;

@@ -1,5 +1,5 @@
-//! The effect and the cost of eager gossip, view digests and delta sync, compared with gossip ticks and exchanges of
-//! whole states.
+//! The effect and the cost of eager gossip, view digests and delta sync, compared with gossip ticks
+//! and exchanges of whole states.
 
 mod joins;
 mod load;

@@ -66,9 +66,9 @@ fn machine(own: &Node, seed: u64, now: Instant) -> Membership {
     }
 }
 
-/// Creates the two members, and returns them with the size of their differences. Of five differences, one is a member
-/// that only the first side has, and one is a member that only the second side has. The other three are newer records
-/// at one side.
+/// Creates the two members, and returns them with the size of their differences. Of five
+/// differences, one is a member that only the first side has, and one is a member that only the
+/// second side has. The other three are newer records at one side.
 fn views(case: &Case, seed: u64, now: Instant) -> ([Membership; 2], u64) {
     let mut nodes: Vec<Arc<Node>> = (0..case.members).map(|i| node(i, case.meta_bytes)).collect();
     let mut machines = [0, 1].map(|i| machine(&nodes[i], seed + i as u64, now));

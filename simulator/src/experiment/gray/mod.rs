@@ -1,4 +1,5 @@
-//! Gray failures: networks that are slow, lossy, flapping or half blocked. Each row of the table has a limit.
+//! Gray failures: networks that are slow, lossy, flapping or half blocked. Each row of the table
+//! has a limit.
 
 mod cases;
 mod cluster;

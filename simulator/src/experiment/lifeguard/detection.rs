@@ -102,7 +102,8 @@ pub(super) fn run(
     let mut world = World::new(seed, Network::new(lan_link(0.0)), Deaths::default());
     world.set_stop(stop.clone());
     world.add_cluster(MEMBERS, &tuning.config(variant));
-    // The members have probed for a while, and the stop happens at a random time within an interval.
+    // The members have probed for a while, and the stop happens at a random time within an
+    // interval.
     let quiet = Duration::from_secs(1).mul_f64(1.0 + world.rng().random::<f64>());
     world.run_for(quiet);
     let mut ids: Vec<ProcessId> = (0..MEMBERS as ProcessId).collect();

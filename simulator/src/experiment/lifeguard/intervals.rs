@@ -1,12 +1,14 @@
 //! The interval experiment: false positives and load while some members are slow.
 //!
-//! A false positive arises like this. A member blocks while its ping waits to be sent. When it continues, the ping goes
-//! out, but the probe's time is already over, so the member suspects its healthy target. If it blocks again before the
-//! refutation arrives, the suspicion expires, and the member declares the target dead. So false positives need
-//! anomalies that outlast a suspicion, with short healthy intervals between them.
+//! A false positive arises like this. A member blocks while its ping waits to be sent. When it
+//! continues, the ping goes out, but the probe's time is already over, so the member suspects its
+//! healthy target. If it blocks again before the refutation arrives, the suspicion expires, and the
+//! member declares the target dead. So false positives need anomalies that outlast a suspicion,
+//! with short healthy intervals between them.
 //!
-//! With a service time, a short healthy interval ends while refutations still wait, so short anomalies cause false
-//! positives too. The limits of `--check` apply to runs without a service time.
+//! With a service time, a short healthy interval ends while refutations still wait, so short
+//! anomalies cause false positives too. The limits of `--check` apply to runs without a service
+//! time.
 
 use std::time::Duration;
 

@@ -1,10 +1,11 @@
-//! The experiments of the Lifeguard paper (Dadgar, Phillips, Currey 2018, §V). They measure how often healthy members
-//! are declared dead, and how fast crashed ones are.
+//! The experiments of the Lifeguard paper (Dadgar, Phillips, Currey 2018, §V). They measure how
+//! often healthy members are declared dead, and how fast crashed ones are.
 //!
-//! **Interval**: `C` of 128 members have anomalies of length `D` at the same time, separated by healthy intervals
-//! `I`, for two minutes. During an anomaly, a member neither sends nor receives. Packets that arrive meanwhile are
-//! delivered at its end. A false positive is the death of a member without anomalies, in any member's view. Members
-//! with anomalies do not count, since declaring them dead can be right.
+//! **Interval**: `C` of 128 members have anomalies of length `D` at the same time, separated by
+//! healthy intervals `I`, for two minutes. During an anomaly, a member neither sends nor receives.
+//! Packets that arrive meanwhile are delivered at its end. A false positive is the death of a
+//! member without anomalies, in any member's view. Members with anomalies do not count, since
+//! declaring them dead can be right.
 //!
 //! **Threshold**: `C` members stop for good at the same time.
 
@@ -31,9 +32,11 @@ pub const MEMBERS: usize = 128;
 pub enum Variant {
     /// No part.
     Swim,
-    /// LHA-Probe, with one addition to the paper: a node whose timers are late gives its running probes more time.
+    /// LHA-Probe, with one addition to the paper: a node whose timers are late gives its running
+    /// probes more time.
     ///
-    /// One setting enables both. In the interval experiment, the addition prevents most false positives.
+    /// One setting enables both. In the interval experiment, the addition prevents most false
+    /// positives.
     LhaProbe,
     /// LHA-Suspicion.
     LhaSuspicion,
@@ -79,7 +82,8 @@ pub struct Tuning {
     pub alpha: u32,
     /// `suspicion_max_timeout_mult`.
     pub beta: u32,
-    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are disabled.
+    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are
+    /// disabled.
     pub ticks_only: bool,
     /// Whether closed streams show crashes. The paper measures how soon probes find a failure.
     pub crash_detection: bool,
@@ -114,8 +118,8 @@ pub struct Grid {
     pub durations_ms: Vec<u64>,
     /// The healthy times between two anomalies in milliseconds (I).
     pub intervals_ms: Vec<u64>,
-    /// The time in microseconds that a slow member needs for each packet that arrived during an anomaly. With 0, it
-    /// handles all of them at once.
+    /// The time in microseconds that a slow member needs for each packet that arrived during an
+    /// anomaly. With 0, it handles all of them at once.
     pub service_time_us: u64,
     /// The number of runs of each combination.
     pub repetitions: usize,
@@ -233,7 +237,8 @@ impl Job {
     }
 }
 
-/// Lists the runs. All variants of a combination have the same run number, so the same members have anomalies.
+/// Lists the runs. All variants of a combination have the same run number, so the same members have
+/// anomalies.
 fn jobs(grid: &Grid) -> Vec<Job> {
     let mut jobs = Vec::new();
     let mut run = 0;

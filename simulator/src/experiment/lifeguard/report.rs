@@ -13,7 +13,8 @@ const PUBLISHED: [(Variant, f64, f64, f64, f64); 5] = [
     (Variant::Lifeguard, 1.53, 1.89, 110.59, 97.97),
 ];
 
-/// The published false positives by C, read off Fig. 2: SWIM, LHA-Probe, LHA-Suspicion, Buddy, Lifeguard.
+/// The published false positives by C, read off Fig. 2: SWIM, LHA-Probe, LHA-Suspicion, Buddy,
+/// Lifeguard.
 const FIGURE_2: [(usize, [f64; 5]); 9] = [
     (1, [900.0, 507.0, 49.0, 900.0, 18.0]),
     (4, [5950.0, 3120.0, 307.0, 6200.0, 139.0]),
@@ -69,10 +70,12 @@ pub fn report(all: &[Results]) -> Report {
     report
 }
 
-/// The paper's claims about false positives: a variant has at most this percentage of those of another variant.
+/// The paper's claims about false positives: a variant has at most this percentage of those of
+/// another variant.
 ///
-/// The paper also ranks LHA-Suspicion before LHA-Probe. That is no condition here, since this library's LHA-Probe is stronger than
-/// the paper's: see [`Variant::LhaProbe`]. So each of the two is compared with SWIM and with the buddy system instead.
+/// The paper also ranks LHA-Suspicion before LHA-Probe. That is no condition here, since this
+/// library's LHA-Probe is stronger than the paper's: see [`Variant::LhaProbe`]. So each of the two
+/// is compared with SWIM and with the buddy system instead.
 const MAX_FALSE_POSITIVES: [(Variant, f64, Variant); 5] = [
     (Variant::Lifeguard, 5.0, Variant::Swim),
     (Variant::LhaSuspicion, 10.0, Variant::Swim),
@@ -88,7 +91,8 @@ fn gates(results: &Results) -> Vec<Gate> {
     let mut gates = Vec::new();
     for (variant, most, baseline) in MAX_FALSE_POSITIVES {
         let what = named(&format!("{}'s FP, % of {}'s", variant.name(), baseline.name()));
-        // Without false positives of the baseline, the experiment shows nothing, so the condition fails.
+        // Without false positives of the baseline, the experiment shows nothing, so the condition
+        // fails.
         let share = percent(false_positives(variant), false_positives(baseline));
         gates.push(Gate::within(&what, share.unwrap_or(f64::NAN), 0.0, most));
     }
@@ -307,7 +311,8 @@ mod tests {
     use super::*;
     use crate::experiment::lifeguard::Intervals;
 
-    /// Returns the conditions that fail with these false positives, in the order of [`Variant::ALL`].
+    /// Returns the conditions that fail with these false positives, in the order of
+    /// [`Variant::ALL`].
     fn missed(false_positives: [u64; 5]) -> Vec<String> {
         let row = |(variant, false_positives)| Intervals {
             variant,

@@ -1,4 +1,5 @@
-//! Outages, partitions and lost hosts, with and without mesh and zones. Each row of the table has a limit.
+//! Outages, partitions and lost hosts, with and without mesh and zones. Each row of the table has a
+//! limit.
 
 mod cases;
 mod observer;

@@ -12,7 +12,8 @@ use crate::process::Process;
 use crate::time::Time;
 use crate::world::Watch;
 
-/// Counts from the start of a fault, which divides the members into the affected ones and the others.
+/// Counts from the start of a fault, which divides the members into the affected ones and the
+/// others.
 pub(super) struct Observer {
     is_affected: Vec<bool>,
     /// The state of each member in the table of each member.

@@ -36,9 +36,9 @@ pub struct Detection {
 
 /// Returns the mean number of periods, by the paper's formula and exactly for round robin.
 ///
-/// A prober selects a given member with equal probability in each of the next `n − 1` periods. So after `k` periods,
-/// none of `n − 1` probers has selected it with probability `(1 − k/(n−1))^(n−1)`. The mean is the sum of these
-/// probabilities.
+/// A prober selects a given member with equal probability in each of the next `n − 1` periods. So
+/// after `k` periods, none of `n − 1` probers has selected it with probability
+/// `(1 − k/(n−1))^(n−1)`. The mean is the sum of these probabilities.
 pub fn expected_periods(members: usize) -> (f64, f64) {
     let others = members.saturating_sub(1).max(1) as f64;
     let formula = match members {
@@ -49,7 +49,8 @@ pub fn expected_periods(members: usize) -> (f64, f64) {
     (formula, (0..members.saturating_sub(1)).map(missed).sum())
 }
 
-/// Returns the number of simultaneous crashes. It is so small that the missing probers do not matter.
+/// Returns the number of simultaneous crashes. It is so small that the missing probers do not
+/// matter.
 pub(super) fn victims(members: usize) -> usize {
     (members / 200).max(1)
 }

@@ -1,8 +1,8 @@
-//! The results of the SWIM paper (Das, Gupta, Motivala 2002): the time to the first probe of a crashed member, the
-//! load of each member, and the spread of an update.
+//! The results of the SWIM paper (Das, Gupta, Motivala 2002): the time to the first probe of a
+//! crashed member, the load of each member, and the spread of an update.
 //!
-//! Periods are counted as whole numbers. So a crash within a period is detected in the next one at the earliest.
-//! Members probe at different times, as real members do.
+//! Periods are counted as whole numbers. So a crash within a period is detected in the next one at
+//! the earliest. Members probe at different times, as real members do.
 
 mod detection;
 mod infection;
@@ -21,7 +21,8 @@ use crate::parallel::map;
 use crate::report::plot::{Axis, Chart, Series};
 use crate::report::{Cell, Gate, Report, Table};
 
-/// The messages that a member sends in a period according to the paper: a ping, and the ack for another member's ping.
+/// The messages that a member sends in a period according to the paper: a ping, and the ack for
+/// another member's ping.
 const PAPER_LOAD: f64 = 2.0;
 
 /// The extent of the measurement.
@@ -50,9 +51,9 @@ impl Sizes {
 
     /// Returns the number of crashes for clusters of this size.
     ///
-    /// With 8 members, round robin needs 96.2 % of the periods of the formula. This leaves 1.2 % for chance until the
-    /// limit of 5 %. With 80,000 crashes, the standard error is a fifth of a percent. Small clusters are fast to
-    /// simulate.
+    /// With 8 members, round robin needs 96.2 % of the periods of the formula. This leaves 1.2 %
+    /// for chance until the limit of 5 %. With 80,000 crashes, the standard error is a fifth of a
+    /// percent. Small clusters are fast to simulate.
     pub fn crashes_at(&self, members: usize) -> usize {
         self.crashes.max(5_120_000 / members.max(1).pow(2))
     }
@@ -85,7 +86,8 @@ pub struct Results {
     pub runs: (usize, usize),
 }
 
-/// Returns settings for SWIM without Lifeguard, with this library's probe and gossip settings for a LAN.
+/// Returns settings for SWIM without Lifeguard, with this library's probe and gossip settings for a
+/// LAN.
 fn swim() -> Config {
     let mut config = super::as_published(Config::lan());
     config.lifeguard = Lifeguard::OFF;
@@ -178,8 +180,9 @@ pub fn report(results: &Results) -> Report {
     }
 }
 
-/// The conditions: detection must be within 5 % of the formula and, in small clusters, within 5 % of the exact value
-/// for round robin. The load must be within 5 % of that of the paper at every size.
+/// The conditions: detection must be within 5 % of the formula and, in small clusters, within 5 %
+/// of the exact value for round robin. The load must be within 5 % of that of the paper at every
+/// size.
 fn gates(results: &Results) -> Vec<Gate> {
     let mut gates = Vec::new();
     for row in &results.detection {

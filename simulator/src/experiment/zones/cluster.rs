@@ -181,7 +181,8 @@ impl Watch for Observer {
 
 pub(super) type Zones = World<Observer>;
 
-/// Returns a cluster whose members list each other. The members name their zones if `named` accepts them.
+/// Returns a cluster whose members list each other. The members name their zones if `named` accepts
+/// them.
 pub(super) fn cluster(
     shape: Shape,
     config: &Config,

@@ -1,4 +1,5 @@
-//! Zones that cannot reach each other for a while. No member that can be reached may be declared dead.
+//! Zones that cannot reach each other for a while. No member that can be reached may be declared
+//! dead.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The traffic between zones under load and in idle clusters, and the time until all members have an update.
+//! The traffic between zones under load and in idle clusters, and the time until all members have
+//! an update.
 
 use std::time::Duration;
 
@@ -255,7 +256,8 @@ fn gates_of(case: &Case, without: &Total, with: &Total) -> Vec<Gate> {
         let most = if case.named == Named::All { 1.0 } else { 1.1 };
         let median = with.median / without.median;
         gates.push(Gate::within(&name("median time, ratio"), median, 0.0, most));
-        // If packets are lost, one in a hundred broadcasts waits for a gossip tick. So their percentile varies.
+        // If packets are lost, one in a hundred broadcasts waits for a gossip tick. So their
+        // percentile varies.
         if case.load == Load::Updates {
             let late = with.p99 / without.p99;
             gates.push(Gate::within(&name("99th percentile, ratio"), late, 0.0, most));

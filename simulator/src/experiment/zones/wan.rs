@@ -1,4 +1,5 @@
-//! Settings for clusters across regions: how soon a failure is known, and what a short outage between regions does.
+//! Settings for clusters across regions: how soon a failure is known, and what a short outage
+//! between regions does.
 
 use std::time::Duration;
 
@@ -129,7 +130,8 @@ fn sent_bytes(world: &Zones) -> u64 {
     machines.map(|machine| machine.stats().bytes_sent).sum()
 }
 
-/// Returns how many records of members that `of` accepts list a member that `about` accepts as dead.
+/// Returns how many records of members that `of` accepts list a member that `about` accepts as
+/// dead.
 fn counts(
     world: &Zones,
     of: impl Fn(ProcessId) -> bool,

@@ -1,7 +1,8 @@
-//! All views are equal: every member lists all members as alive, with the address, incarnation and meta that they
-//! announce, and no other member.
+//! All views are equal: every member lists all members as alive, with the address, incarnation and
+//! meta that they announce, and no other member.
 //!
-//! Unlike the other invariants, this one may be broken during a run. It must hold at the end of each phase.
+//! Unlike the other invariants, this one may be broken during a run. It must hold at the end of
+//! each phase.
 
 use memberlist_protocol::{Node, NodeState, WireFormat};
 
@@ -9,8 +10,8 @@ use crate::world::{Watch, World};
 
 /// Returns whether a record equals the announcement of its member.
 ///
-/// Go's format has no extensions. So they can be missing, and a process with this format cannot replace those of its
-/// earlier run.
+/// Go's format has no extensions. So they can be missing, and a process with this format cannot
+/// replace those of its earlier run.
 fn is_same(seen: &Node, own: &Node, format: WireFormat) -> bool {
     let extensions = seen.extensions.is_empty()
         || seen.extensions == own.extensions

@@ -1,7 +1,8 @@
-//! An application receives each broadcast at most once for each start of its process. It receives each broadcast that
-//! was sent in the calm.
+//! An application receives each broadcast at most once for each start of its process. It receives
+//! each broadcast that was sent in the calm.
 //!
-//! In Go's format, broadcasts have no identity, so members may receive them again. This check then does nothing.
+//! In Go's format, broadcasts have no identity, so members may receive them again. This check then
+//! does nothing.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,4 +1,5 @@
-//! Closed streams never lead to the death of a running process, unless it restarted within the window of the inquiry.
+//! Closed streams never lead to the death of a running process, unless it restarted within the
+//! window of the inquiry.
 
 use std::time::Duration;
 

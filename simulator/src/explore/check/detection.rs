@@ -1,7 +1,7 @@
 //! If a member crashes in the calm, another one suspects it within the detection bound.
 //!
-//! The removal bound is longer, since every member may have to detect the crash by itself with the highest health
-//! score. This check fails if the cluster as a whole sends too few probes.
+//! The removal bound is longer, since every member may have to detect the crash by itself with the
+//! highest health score. This check fails if the cluster as a whole sends too few probes.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::network::ProcessId;
 use crate::process::Process;
 use crate::time::Time;
 
-/// The crashes in the calm that no member has detected, each with its time and the highest health score at that time.
+/// The crashes in the calm that no member has detected, each with its time and the highest health
+/// score at that time.
 #[derive(Default)]
 pub(crate) struct Detection {
     watched: BTreeMap<ProcessId, (Time, Option<u32>)>,

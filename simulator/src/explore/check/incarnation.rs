@@ -1,5 +1,5 @@
-//! Incarnations never decrease, and states at one incarnation never go back. The exception is a new process that
-//! takes a name over at another address.
+//! Incarnations never decrease, and states at one incarnation never go back. The exception is a new
+//! process that takes a name over at another address.
 
 use memberlist_protocol::{Event, NodeState};
 
@@ -71,9 +71,9 @@ impl Check for Incarnation {
     }
 }
 
-/// Returns whether a new process of that name may start at any incarnation. This is the case if there is no tombstone,
-/// or if the tombstone has expired. It is also the case if the observer has left and joined again since, because it
-/// then has the view of another member.
+/// Returns whether a new process of that name may start at any incarnation. This is the case if
+/// there is no tombstone, or if the tombstone has expired. It is also the case if the observer has
+/// left and joined again since, because it then has the view of another member.
 fn is_expired(known: &Record, context: &CheckContext<'_>, process: &Process) -> bool {
     let config = process.config();
     let returned = context.actual.subject(process.id).returned;

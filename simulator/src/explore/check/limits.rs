@@ -7,7 +7,8 @@ use crate::process::Process;
 
 /// The checks that a node makes for others at the same time.
 const MAX_DIALS: usize = 64;
-/// The probes of one round: 8 alive members, 8 suspects, 8 repetitions, the round robin, and one preferred member.
+/// The probes of one round: 8 alive members, 8 suspects, 8 repetitions, the round robin, and one
+/// preferred member.
 const MAX_PROBES: usize = 26;
 /// The pings with which an isolated node searches for members in each probe interval.
 const SEARCH_PINGS: usize = 3;
@@ -51,8 +52,8 @@ impl Held {
     /// Returns the first resource above its limit, for these settings and this number of names.
     fn over(&self, config: &Config, names: usize) -> Option<String> {
         let pending = &self.pending;
-        // In addition to relays: one ping for a reaped or suspected name, and one for each reconnect tick. Each lasts for
-        // a probe timeout.
+        // In addition to relays: one ping for a reaped or suspected name, and one for each
+        // reconnect tick. Each lasts for a probe timeout.
         let ticks = match config.reconnect_interval.as_nanos() {
             0 => 0,
             interval => config.probe_timeout.as_nanos().div_ceil(interval) as usize,
@@ -69,8 +70,8 @@ impl Held {
                 pending.pings,
                 config.max_relays + names + ticks + contact_pings + crash_checks,
             ),
-            // Eleven fixed timers, two for each probe, one for each suspicion, two for each ping, one for each
-            // deferred join, and three for each check of a crash.
+            // Eleven fixed timers, two for each probe, one for each suspicion, two for each ping,
+            // one for each deferred join, and three for each check of a crash.
             (
                 "timers",
                 pending.timers,

@@ -1,5 +1,6 @@
-//! Each copy of a member's map equals one version of the owner's map, and its version never falls within the owner's
-//! run. So no deleted key returns, and no batch is split. A member that is gone has no map.
+//! Each copy of a member's map equals one version of the owner's map, and its version never falls
+//! within the owner's run. So no deleted key returns, and no batch is split. A member that is gone
+//! has no map.
 //!
 //! At the end of each phase, all copies must be current.
 
@@ -11,7 +12,8 @@ use super::{Check, CheckContext, Verdict};
 use crate::process::Process;
 use crate::world::{Watch, World};
 
-/// The key under which each map has the number of its process's start. So the check does not rely on run ids.
+/// The key under which each map has the number of its process's start. So the check does not rely
+/// on run ids.
 pub(crate) const RUN_KEY: &str = "run";
 
 /// The name of a process, and the number of its start.
@@ -72,7 +74,8 @@ impl Check for MemberStates {
     }
 }
 
-/// Returns a copy that differs from the map of its owner. Processes in Go's format have no maps, and show no restarts.
+/// Returns a copy that differs from the map of its owner. Processes in Go's format have no maps,
+/// and show no restarts.
 pub(crate) fn outdated_copy<W: Watch>(world: &World<W>) -> Option<String> {
     let has_maps = |process: &&Process| process.config().wire_format != WireFormat::Hashicorp;
     let processes = || world.processes().iter().filter(has_maps);

@@ -1,9 +1,10 @@
 //! The invariants. Each one has a file, and is checked at every transition of every state machine.
 //!
-//! A check gets the actual state, the views before the transition, and the transition. It returns a description of
-//! the problem. The first violation ends the run.
+//! A check gets the actual state, the views before the transition, and the transition. It returns a
+//! description of the problem. The first violation ends the run.
 //!
-//! A *view* is a process's list of live members. The invariants do not apply to processes that have left or are frozen.
+//! A *view* is a process's list of live members. The invariants do not apply to processes that have
+//! left or are frozen.
 
 mod agreement;
 mod authorship;
@@ -56,8 +57,8 @@ pub(crate) struct CheckContext<'a> {
 pub struct RecoveryPhase {
     /// When the last fault ended.
     pub since: Time,
-    /// When the views must be right about all live members. This is the end of the calm bound, or earlier if the
-    /// views have agreed.
+    /// When the views must be right about all live members. This is the end of the calm bound, or
+    /// earlier if the views have agreed.
     pub settled: Time,
     /// How long a crashed or departed member may stay in other views.
     pub removal: Duration,
@@ -66,8 +67,8 @@ pub struct RecoveryPhase {
 }
 
 impl RecoveryPhase {
-    /// Returns whether the views have settled. From then on, only records of members that a fault has touched may
-    /// change.
+    /// Returns whether the views have settled. From then on, only records of members that a fault
+    /// has touched may change.
     pub(crate) fn is_settled(&self, at: Time) -> bool {
         at > self.settled
     }

@@ -1,7 +1,7 @@
 //! Tests of the checks. Each check must find a planted bug that no earlier check finds.
 //!
-//! Bugs are planted where they would arise: forged packets, disabled mechanisms, ignored limits, and missing or wrong
-//! events.
+//! Bugs are planted where they would arise: forged packets, disabled mechanisms, ignored limits,
+//! and missing or wrong events.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -425,7 +425,8 @@ fn a_death_without_verification_is_found() {
     }
 }
 
-/// Lets n2 set a key and delete it again, and then crash. `change` gets each map that n1 reports of n2, and the first one.
+/// Lets n2 set a key and delete it again, and then crash. `change` gets each map that n1 reports of
+/// n2, and the first one.
 fn with_reported_maps(
     change: fn(&MemberState, &MemberState) -> Option<MemberState>,
 ) -> Option<&'static str> {

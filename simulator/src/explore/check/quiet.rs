@@ -1,4 +1,5 @@
-//! After all views agree, nothing changes: there are no events about processes that no fault has touched since.
+//! After all views agree, nothing changes: there are no events about processes that no fault has
+//! touched since.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +18,9 @@ pub(crate) struct Quiet {
 }
 
 impl Quiet {
-    /// Returns whether the event is about the change of a mark. A member sets the mark when it has found its side of a
-    /// partition, which can be after the reunion. It clears the mark five minutes after its last fault.
+    /// Returns whether the event is about the change of a mark. A member sets the mark when it has
+    /// found its side of a partition, which can be after the reunion. It clears the mark five
+    /// minutes after its last fault.
     fn changes_mark(&mut self, process: &Process, event: &Event) -> bool {
         let Event::Renewed(member) = event else { return false };
         let announcement = (member.id().clone(), member.incarnation);
@@ -36,7 +38,8 @@ impl Quiet {
     }
 }
 
-/// Returns whether the event can result from extensions that complete a record with this incarnation.
+/// Returns whether the event can result from extensions that complete a record with this
+/// incarnation.
 fn completes_record(event: &Event, incarnation: u32) -> bool {
     match event {
         Event::Renewed(member) => member.incarnation == incarnation,

@@ -70,8 +70,8 @@ pub(crate) fn table_matches(
         let from_events = from_events.map(|record| (record.state, record.incarnation, record.addr));
         let in_table =
             in_table.map(|member| (Some(member.state), member.incarnation, member.addr()));
-        // Three changes raise the incarnation without an event about the member: a suspicion at a higher incarnation,
-        // a refutation of its own, and an update to the same meta.
+        // Three changes raise the incarnation without an event about the member: a suspicion at a
+        // higher incarnation, a refutation of its own, and an update to the same meta.
         let own = about == process.id;
         let equal = match (from_events, in_table) {
             (Some(from_events), Some(in_table)) => {

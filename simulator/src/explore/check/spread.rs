@@ -1,7 +1,8 @@
-//! If a member crashes in the calm, half of the members have the death within the spread bound after the first
-//! declaration.
+//! If a member crashes in the calm, half of the members have the death within the spread bound
+//! after the first declaration.
 //!
-//! Every member would detect the crash by itself later. This check fails if members do not send the death to others.
+//! Every member would detect the crash by itself later. This check fails if members do not send the
+//! death to others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::network::ProcessId;
 use crate::process::Process;
 use crate::time::Time;
 
-/// The deaths that are spreading, with the time of their first declaration and the time for their verification.
+/// The deaths that are spreading, with the time of their first declaration and the time for their
+/// verification.
 #[derive(Default)]
 pub(crate) struct Spread {
     declared: BTreeMap<ProcessId, (Time, Duration)>,

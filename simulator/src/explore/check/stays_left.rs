@@ -1,4 +1,5 @@
-//! A member that left stays left until a newer update of its own, or until another process takes its name over.
+//! A member that left stays left until a newer update of its own, or until another process takes
+//! its name over.
 
 use memberlist_protocol::{Event, NodeState};
 

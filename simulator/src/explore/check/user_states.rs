@@ -1,4 +1,5 @@
-//! After two applications have exchanged their states, each has all updates that the other one had at the beginning.
+//! After two applications have exchanged their states, each has all updates that the other one had
+//! at the beginning.
 
 use super::{Check, CheckContext, Verdict};
 use crate::process::Process;

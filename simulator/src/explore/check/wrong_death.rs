@@ -1,5 +1,5 @@
-//! No member lists a running member as dead that it could reach, without loss and in both directions, during the whole
-//! last suspicion timeout.
+//! No member lists a running member as dead that it could reach, without loss and in both
+//! directions, during the whole last suspicion timeout.
 //!
 //! While a handshake is held back on a clogged link, the member counts as unreachable.
 
@@ -13,7 +13,8 @@ use crate::network::{Network, ProcessId};
 use crate::process::Process;
 use crate::time::Time;
 
-/// For each link, since when it has been reliable. Links that were never observed count as unreliable.
+/// For each link, since when it has been reliable. Links that were never observed count as
+/// unreliable.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability(Vec<Vec<Option<Time>>>);
 

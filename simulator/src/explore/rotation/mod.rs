@@ -1,8 +1,9 @@
 //! Key rotations over a faulty network must cut no member off.
 //!
-//! Several members replace the keys of a small cluster at the same time. Requests are lost, delayed or abandoned. At
-//! any time, each member must have the primary keys of all others, since it could not decrypt their messages otherwise.
-//! In a network without faults, a single rotation must then finish.
+//! Several members replace the keys of a small cluster at the same time. Requests are lost, delayed
+//! or abandoned. At any time, each member must have the primary keys of all others, since it could
+//! not decrypt their messages otherwise. In a network without faults, a single rotation must then
+//! finish.
 
 mod operator;
 
@@ -27,10 +28,11 @@ const CHAOS: Duration = Duration::from_secs(60);
 const BOUND: Duration = Duration::from_secs(30);
 /// The timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause in which messages that use old keys arrive. It is short, so that a delayed request can arrive after several
-/// other rotations.
+/// The pause in which messages that use old keys arrive. It is short, so that a delayed request can
+/// arrive after several other rotations.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The probability that a message is delayed for seconds. Other rotations may finish in the meantime.
+/// The probability that a message is delayed for seconds. Other rotations may finish in the
+/// meantime.
 const DELAYED: f64 = 0.005;
 /// The number of keys in use. The rotations repeat them, so removed keys return.
 const KEYS: u8 = 3;
@@ -49,7 +51,8 @@ enum Event {
     Over(ExchangeId),
     /// An operator lists the keys after a pause in its rotation with this number.
     List(usize, u32),
-    /// An operator starts the next rotation, unless it has started another one since the rotation with this number.
+    /// An operator starts the next rotation, unless it has started another one since the rotation
+    /// with this number.
     Begin(usize, u32),
 }
 

@@ -1,6 +1,8 @@
-//! Shuts a node down while the system looks up a name, and measures how long the runtime takes to end.
+//! Shuts a node down while the system looks up a name, and measures how long the runtime takes to
+//! end.
 //!
-//! `check` runs this where `127.53.53.53` is the only name server. This program has its port, and never answers.
+//! `check` runs this where `127.53.53.53` is the only name server. This program has its port, and
+//! never answers.
 
 use std::error::Error;
 use std::net::UdpSocket;

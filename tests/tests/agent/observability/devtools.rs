@@ -43,7 +43,8 @@ impl Browser {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let profile = TempDir::new(&format!("browser-{}", STARTED.fetch_add(1, Ordering::Relaxed)));
         let mut child = Command::new(program)
-            // The sandbox does not work for root and in most containers. The tests open only their own pages.
+            // The sandbox does not work for root and in most containers. The tests open only their
+            // own pages.
             .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"])
             .args(["--no-first-run", "--disable-background-networking", "--hide-scrollbars"])
             .args(["--remote-debugging-port=0", &format!("--user-data-dir={}", profile.file("p"))])

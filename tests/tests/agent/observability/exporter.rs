@@ -63,8 +63,8 @@ fn the_page_has_exactly_the_metrics_of_the_catalogue() {
     }
     know_each_other(&mut agents);
 
-    // The new meta gives `memberlist.convergence.lag` a value. The pause makes the others suspect the agent, so that it
-    // has a refutation to count.
+    // The new meta gives `memberlist.convergence.lag` a value. The pause makes the others suspect
+    // the agent, so that it has a refutation to count.
     agents[0].ask("meta new", "meta");
     agents[0].signal("STOP");
     agents[1].event_of("suspect", "a");

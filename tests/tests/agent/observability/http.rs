@@ -1,4 +1,5 @@
-//! A client for the agent's HTTP server. It sends one request a connection, with HTTP/1.0, which has no chunks.
+//! A client for the agent's HTTP server. It sends one request a connection, with HTTP/1.0, which
+//! has no chunks.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -176,7 +176,8 @@ fn a_slow_client_gets_a_new_snapshot_and_delays_no_other() {
     let mut quick = Events::open(&http).unwrap();
     assert_eq!(member(&quick.next().unwrap().1, "a")["meta"], "last");
 
-    // The client receives all changes, or the number of those that it missed. This depends on the kernel's buffers.
+    // The client receives all changes, or the number of those that it missed. This depends on the
+    // kernel's buffers.
     let (mut received, mut missed) = (0, 0);
     loop {
         let (kind, data) = slow.next().unwrap();

@@ -1,5 +1,5 @@
-//! Random and mutated cases: valid messages of both libraries, objects that no encoder writes, and both with changed
-//! bytes.
+//! Random and mutated cases: valid messages of both libraries, objects that no encoder writes, and
+//! both with changed bytes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

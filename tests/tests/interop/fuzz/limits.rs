@@ -1,4 +1,5 @@
-//! The documented limits, and the messages that this library must return for the fields that Go has decoded.
+//! The documented limits, and the messages that this library must return for the fields that Go has
+//! decoded.
 //!
 //! This code does not use the library's own functions, so that it can find their bugs.
 
@@ -136,8 +137,8 @@ pub(crate) fn of_message(message: &Message<'_>) -> Value {
     }
 }
 
-/// Returns the expected message of a stream, from the fields that Go has decoded. Each node of a push/pull is
-/// accepted or rejected on its own.
+/// Returns the expected message of a stream, from the fields that Go has decoded. Each node of a
+/// push/pull is accepted or rejected on its own.
 pub(crate) fn in_stream(leaf: &Value, mut refused: impl FnMut(Limit)) -> Meant<Value> {
     let kind = leaf["type"].as_str().unwrap();
     Ok(match kind {

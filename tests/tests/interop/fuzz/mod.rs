@@ -1,8 +1,8 @@
 //! Compares the decoders with Go's, on random and mutated packets and streams.
 //!
-//! The fields of the decoded bodies must be equal. The messages that this library returns must follow from Go's fields
-//! and the documented [limits](limits::Limit). `MEMBERLIST_FUZZ_CASES` sets the number of cases, and
-//! `MEMBERLIST_FUZZ_SEED` selects them.
+//! The fields of the decoded bodies must be equal. The messages that this library returns must
+//! follow from Go's fields and the documented [limits](limits::Limit). `MEMBERLIST_FUZZ_CASES` sets
+//! the number of cases, and `MEMBERLIST_FUZZ_SEED` selects them.
 
 mod cases;
 mod limits;

@@ -1,4 +1,5 @@
-//! MessagePack objects with the fields of Go's messages, in all forms that a decoder might accept, and in invalid ones.
+//! MessagePack objects with the fields of Go's messages, in all forms that a decoder might accept,
+//! and in invalid ones.
 
 use memberlist_protocol::wire::hashicorp::kind;
 use rand::rngs::StdRng;

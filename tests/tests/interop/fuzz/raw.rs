@@ -1,6 +1,8 @@
-//! Decodes the bodies of messages with this library, and describes them like the Go peer's `--decode`.
+//! Decodes the bodies of messages with this library, and describes them like the Go peer's
+//! `--decode`.
 //!
-//! The checks that this library applies to the fields of a body come later, and are not part of this.
+//! The checks that this library applies to the fields of a body come later, and are not part of
+//! this.
 
 use std::cell::Cell;
 

@@ -180,7 +180,8 @@ async fn callbacks_can_use_their_node(setup: Setup) {
     exercise(setup, false).await;
 }
 
-/// Notifications wait for answers of the node. This needs the real clock: virtual time stops while a thread is blocked.
+/// Notifications wait for answers of the node. This needs the real clock: virtual time stops while
+/// a thread is blocked.
 async fn notifications_can_wait_for_their_node(setup: Setup) {
     exercise(setup, true).await;
 }
@@ -257,8 +258,8 @@ impl Blocking {
         }
     }
 
-    /// Returns a guard that releases the notifications when it is dropped. So a failed test does not wait for the blocked
-    /// thread.
+    /// Returns a guard that releases the notifications when it is dropped. So a failed test does
+    /// not wait for the blocked thread.
     fn release_on_drop(&self) -> ReleaseOnDrop {
         ReleaseOnDrop(self.clone())
     }

@@ -112,7 +112,8 @@ impl Distant {
         round_trips_since(began)
     }
 
-    /// Sends a request with a timeout of 400 ms after each pause. Returns the number of failed ones.
+    /// Sends a request with a timeout of 400 ms after each pause. Returns the number of failed
+    /// ones.
     async fn count_short_timeouts(&self, pause: Duration, calls: usize) -> usize {
         let mut failed = 0;
         for _ in 0..calls {
@@ -247,7 +248,8 @@ async fn a_thousand_calls_at_once_share_their_round_trips() {
         distant.call(Kind::Request, "first").await;
         let began = Instant::now();
         join_all((0..1000).map(|_| distant.call(kind, "m"))).await;
-        // The congestion window of a new QUIC connection needs two more round trips for these bytes.
+        // The congestion window of a new QUIC connection needs two more round trips for these
+        // bytes.
         let limit = if over == Over::Quic { 3 } else { 1 };
         assert!(round_trips_since(began) <= limit, "{over:?} {kind:?}: {:?}", began.elapsed());
     }
@@ -325,8 +327,9 @@ async fn large_messages_delay_no_small_call() {
                 large.spawn(async move { node.send_reliable("n0", noise(number, bytes)).await });
             }
 
-            // Only the link's own queue may delay the call. In memory, it has 64 KiB of each of seven streams. For QUIC, it
-            // has 200 ms of packets, and may drop the call's packet once.
+            // Only the link's own queue may delay the call. In memory, it has 64 KiB of each of
+            // seven streams. For QUIC, it has 200 ms of packets, and may drop the call's packet
+            // once.
             let limit = if over == Over::Memory { 7 } else { 5 };
             for _ in 0..3 {
                 sleep(SECOND).await;

@@ -40,7 +40,8 @@ async fn maps_reach_joiners_and_agree_after_a_partition(setup: Setup) {
     a.delete_state("small").await.unwrap();
     b.set_state("during the partition", &large).await.unwrap();
     until_current(&[&b, &c]).await;
-    // A stream that was open before the partition can still carry the large value to `a`. But `a` must be cut off.
+    // A stream that was open before the partition can still carry the large value to `a`. But `a`
+    // must be cut off.
     assert!(matches!(
         a.ping("b").await,
         Err(PingError::NoAnswer { .. } | PingError::NotAMember(_))

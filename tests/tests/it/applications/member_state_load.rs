@@ -17,7 +17,8 @@ fn link(delay_millis: u32) -> LinkConfig {
     LinkConfig { delay: MILLISECOND * delay_millis, ..LinkConfig::default() }
 }
 
-/// Returns a quiet cluster whose links have a delay of 1 ms. A cluster with zones also has a key and a label.
+/// Returns a quiet cluster whose links have a delay of 1 ms. A cluster with zones also has a key
+/// and a label.
 async fn quiet_cluster(seed: u64, size: usize, zones: usize) -> (Cluster, Vec<TestNode>) {
     let cluster = Cluster::in_memory(seed);
     cluster.network().set_default_link(link(1));
@@ -75,7 +76,8 @@ async fn spread(owner: &TestNode, readers: &[TestNode]) -> Duration {
     began.elapsed()
 }
 
-/// Lets the last node change a value several times. Returns the longest time until all nodes have it.
+/// Lets the last node change a value several times. Returns the longest time until all nodes have
+/// it.
 async fn slowest_change(
     nodes: &[TestNode],
     bytes: usize,

@@ -56,7 +56,8 @@ impl Delegate for Inbox {
 const NODES: usize = 8;
 const EACH: usize = 10;
 
-/// Broadcasts messages from each node, and waits until each node has received all messages of the others.
+/// Broadcasts messages from each node, and waits until each node has received all messages of the
+/// others.
 async fn broadcast_from_all_nodes(setup: Setup) -> (Vec<TestNode>, Vec<Inbox>) {
     let cluster = Cluster::new(setup);
     let (mut nodes, mut inboxes) = (Vec::new(), Vec::new());
@@ -94,7 +95,8 @@ async fn broadcasts_reach_all_other_members(setup: Setup) {
 /// Each broadcast reaches every other member exactly once.
 async fn broadcasts_are_delivered_once(setup: Setup) {
     let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
-    // Each node receives several copies of each broadcast. A repeated delivery would have happened by now.
+    // Each node receives several copies of each broadcast. A repeated delivery would have happened
+    // by now.
     let copies = (2 * (NODES - 1) * EACH) as u64;
     for node in &nodes {
         until_async("copies have arrived as well", || async {
@@ -140,7 +142,8 @@ async fn packets_carry_messages_to_one_member(setup: Setup) {
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
     a.join([b.addr().to_string()]).await.unwrap();
-    // A seed answers a join before it has merged the joiner's state. Until then, it cannot name the origin.
+    // A seed answers a join before it has merged the joiner's state. Until then, it cannot name the
+    // origin.
     agree(&[&a, &b]).await;
     a.send("b", "hello").await.unwrap();
     let message = next(&mut messages).await;
@@ -175,7 +178,8 @@ async fn packets_carry_messages_to_one_member(setup: Setup) {
     }
 }
 
-/// Messages above the capacity of the queue are dropped and counted. The application receives the others later.
+/// Messages above the capacity of the queue are dropped and counted. The application receives the
+/// others later.
 async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
     const SENT: u64 = 60;
     let cluster = Cluster::new(setup);

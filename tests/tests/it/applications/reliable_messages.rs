@@ -83,7 +83,8 @@ async fn invalid_messages_open_no_stream(setup: Setup) {
     assert_eq!(next(&mut messages).await.payload, "the first to arrive");
 }
 
-/// The application reads no messages for longer than the stream timeout. Then each message arrives exactly once.
+/// The application reads no messages for longer than the stream timeout. Then each message arrives
+/// exactly once.
 async fn a_slow_application_delays_reliable_senders(setup: Setup) {
     const SENT: usize = 8;
     const CAPACITY: usize = 2;

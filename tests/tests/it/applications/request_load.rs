@@ -225,7 +225,8 @@ async fn reliable_messages_wait_for_a_receiver_at_its_limit_of_streams() {
     try_join_all((0..7).map(|_| nodes[0].send_reliable("receiver", "note"))).await.unwrap();
 }
 
-/// The requests exceed the receiver's memory for small and for large payloads, and its application is late.
+/// The requests exceed the receiver's memory for small and for large payloads, and its application
+/// is late.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn requests_wait_for_memory_and_leave_the_memory_of_the_protocol() {

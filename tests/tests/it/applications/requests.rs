@@ -170,7 +170,8 @@ async fn requests_fail_during_a_partition_and_succeed_after_it(setup: Setup) {
     assert_eq!(a.request("b", "!", MAX_WAIT).await.unwrap(), "a!");
 }
 
-/// Answers each request with `stored`. Before that, it sends a `put` as a `copy` to the member `replica`.
+/// Answers each request with `stored`. Before that, it sends a `put` as a `copy` to the member
+/// `replica`.
 pub(crate) async fn copy_each_put(node: TestNode, replica: String, mut requests: IncomingRequests) {
     while let Some(request) = requests.next().await {
         let node = node.clone();
@@ -221,7 +222,8 @@ async fn unanswered_requests_hold_up_no_request_and_no_message(setup: Setup) {
     }
 }
 
-/// The receiver has streams for half of the senders, and answers only after it has rejected a stream.
+/// The receiver has streams for half of the senders, and answers only after it has rejected a
+/// stream.
 async fn senders_wait_for_a_receiver_at_its_limit_of_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = lan("b");
@@ -257,7 +259,8 @@ async fn send_and_let_expire(sender: &TestNode, payload: Bytes) {
     }
 }
 
-/// The application never reads its queue. A large payload is only sent when the receiver has memory for it.
+/// The application never reads its queue. A large payload is only sent when the receiver has memory
+/// for it.
 async fn expired_requests_free_their_memory(setup: Setup) {
     const LIMIT_BYTES: usize = 40 << 20;
     let cluster = Cluster::new(setup);
@@ -311,7 +314,8 @@ async fn a_leave_delivers_the_last_answer(setup: Setup) {
     }
 }
 
-/// The partition leaves open streams intact, so only the member's death can end the accepted requests.
+/// The partition leaves open streams intact, so only the member's death can end the accepted
+/// requests.
 async fn requests_end_when_their_member_is_declared_dead(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, b, mut requests) = sender_and_receiver(&cluster, quick).await;

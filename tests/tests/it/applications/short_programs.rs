@@ -109,7 +109,8 @@ impl Delegate for States {
     }
 }
 
-/// The own address may be among the seeds. An application that waits for the data of the cluster must not get its own.
+/// The own address may be among the seeds. An application that waits for the data of the cluster
+/// must not get its own.
 #[tokio::test]
 async fn a_node_receives_no_state_of_its_own() {
     let states = States("of a", Arc::default());

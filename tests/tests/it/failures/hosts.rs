@@ -28,7 +28,8 @@ async fn five() -> (Cluster, Vec<TestNode>) {
     (cluster, nodes)
 }
 
-/// Returns the time until the first four nodes list the fifth as dead, and whether one has evidence of a crash.
+/// Returns the time until the first four nodes list the fifth as dead, and whether one has evidence
+/// of a crash.
 async fn death_of_the_last(nodes: &[TestNode]) -> (Duration, bool) {
     let began = Instant::now();
     let records = || nodes[..4].iter().map(|node| node.member("n4").unwrap());

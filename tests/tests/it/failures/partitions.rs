@@ -53,7 +53,8 @@ async fn a_short_partition_causes_no_deaths(setup: Setup) {
     assert_eq!(log.gone(), [""; 0]);
 }
 
-/// Splits a cluster until each side has declared the other one dead or, with `until_reaped`, has reaped it.
+/// Splits a cluster until each side has declared the other one dead or, with `until_reaped`, has
+/// reaped it.
 async fn long_partition(setup: Setup, change: impl Fn(&mut Config), until_reaped: bool) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(5, change).await;
@@ -73,8 +74,9 @@ async fn long_partition(setup: Setup, change: impl Fn(&mut Config), until_reaped
     .await;
     agree(one).await;
     agree(other).await;
-    // So far, no node has lost a member of its own side. After the partition this can happen for a moment: a late
-    // message of the other side declares the member dead, until the member refutes it.
+    // So far, no node has lost a member of its own side. After the partition this can happen for a
+    // moment: a late message of the other side declares the member dead, until the member refutes
+    // it.
     for (log, own) in logs.iter().zip([one, other]) {
         let is_lost = |node: &&TestNode| log.gone().iter().any(|name| name == node.name());
         assert!(!own.iter().any(is_lost), "{:#?}", log.all());
@@ -114,7 +116,8 @@ async fn indirect_probes_keep_a_member_alive(setup: Setup) {
     agree(&all).await;
 }
 
-/// The node receives nothing from the others. It becomes degraded, and it causes no death of another member.
+/// The node receives nothing from the others. It becomes degraded, and it causes no death of
+/// another member.
 async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(4, reconnect_often).await;
@@ -136,7 +139,8 @@ async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) {
 /// All packets between two nodes are lost. The nodes count the probes that a stream has answered.
 async fn stream_probes_keep_a_member_alive(setup: Setup) {
     let cluster = Cluster::new(setup);
-    // A refutation needs a packet, so no probe may fail. A stream has the rest of the interval after the ping's timeout.
+    // A refutation needs a packet, so no probe may fail. A stream has the rest of the interval
+    // after the ping's timeout.
     let change = |config: &mut Config| config.protocol.probe_interval = Duration::from_secs(1);
     let nodes = cluster.joined_with(2, change).await;
     let log = EventLog::of(&nodes[0]).await;

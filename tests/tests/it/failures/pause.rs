@@ -1,6 +1,7 @@
 //! A process that was paused.
 //!
-//! The sockets are real and the clock is virtual, so each test decides at which step of the node the pause begins.
+//! The sockets are real and the clock is virtual, so each test decides at which step of the node
+//! the pause begins.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use memberlist_tests::cluster::{localhost, start_net};
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{TestNode, quick, within};
 
-/// The number of waiting packets. It exceeds the 128 that tokio's budget lets a task read at a time.
+/// The number of waiting packets. It exceeds the 128 that tokio's budget lets a task read at a
+/// time.
 const PACKETS: usize = 2000;
 /// The buffer space that the system counts for a small waiting packet, with a margin.
 const WAITING_PACKET_BYTES: usize = 1024;
@@ -34,7 +36,8 @@ async fn stats(node: &TestNode) -> Stats {
     within("an answer of the node", node.stats()).await.unwrap()
 }
 
-/// Lets the node complete a turn. Its first answer may come before it handles its timers, but the second one cannot.
+/// Lets the node complete a turn. Its first answer may come before it handles its timers, but the
+/// second one cannot.
 async fn stats_after_turn(node: &TestNode) -> Stats {
     stats(node).await;
     stats(node).await
@@ -45,12 +48,14 @@ fn pause(length: Duration) {
     assert!(tokio::time::advance(length).now_or_never().is_none());
 }
 
-/// Pauses the node while packets arrive. Checks that the node reads all packets in the turn that handles its timers.
+/// Pauses the node while packets arrive. Checks that the node reads all packets in the turn that
+/// handles its timers.
 async fn pause_with_packets(node: &TestNode, length: Duration) -> Stats {
     let Inner::Net(transport) = node.transport().inner() else { panic!("another transport") };
     let packets = PACKETS.min(transport.udp_recv_buffer_bytes() / WAITING_PACKET_BYTES);
     let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
-    // The system delivers packets on loopback in order, so the last one shows that the others have arrived.
+    // The system delivers packets on loopback in order, so the last one shows that the others have
+    // arrived.
     for to in std::iter::repeat_n(node.addr(), packets).chain([sender.local_addr().unwrap()]) {
         sender.send_to(b"not even a packet", to).unwrap();
     }
@@ -62,7 +67,8 @@ async fn pause_with_packets(node: &TestNode, length: Duration) -> Stats {
     stats
 }
 
-/// The short pauses leave the timers only a little late. So does a long pause that ends just after a timer is due.
+/// The short pauses leave the timers only a little late. So does a long pause that ends just after
+/// a timer is due.
 #[tokio::test(start_paused = true)]
 async fn received_packets_are_read_before_timers_are_handled() {
     for length in [PROBE_INTERVAL, PROBE_INTERVAL * 2, PROBE_INTERVAL * 10, LONG_PAUSE] {

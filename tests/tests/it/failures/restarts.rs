@@ -103,8 +103,8 @@ async fn a_reaped_node_can_return(setup: Setup) {
     assert_eq!(nodes[0].tombstone("n2").await, Ok(None));
 }
 
-/// The node starts again at the same address before a member suspects it. Its new meta replaces the old one, although
-/// that had a higher incarnation.
+/// The node starts again at the same address before a member suspects it. Its new meta replaces the
+/// old one, although that had a higher incarnation.
 async fn a_node_can_restart_before_its_failure_is_detected(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
@@ -158,7 +158,8 @@ async fn a_dead_node_can_return_at_another_address(setup: Setup) {
     agree(&[&nodes[0], &nodes[1], &back]).await;
 }
 
-/// The members accept the new address at once. `dead_node_reclaim_time` has no effect after a leave.
+/// The members accept the new address at once. `dead_node_reclaim_time` has no effect after a
+/// leave.
 async fn a_node_that_left_can_return_at_another_address(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
@@ -174,7 +175,8 @@ async fn a_node_that_left_can_return_at_another_address(setup: Setup) {
     agree(&[&nodes[0], &nodes[1], &back]).await;
 }
 
-/// Members try to reconnect to a dead member. Another node that now has its address does not join the cluster.
+/// Members try to reconnect to a dead member. Another node that now has its address does not join
+/// the cluster.
 async fn another_node_at_the_address_of_a_dead_member_stays_apart(setup: Setup) {
     let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {

@@ -1,5 +1,5 @@
-//! Churn: a minute of virtual time over several seeds, and a minute over real sockets when asked for
-//! with `cargo test --workspace --test it failures::stress -- --ignored`.
+//! Churn: a minute of virtual time over several seeds, and a minute over real sockets when asked
+//! for with `cargo test --workspace --test it failures::stress -- --ignored`.
 
 use std::time::Duration;
 

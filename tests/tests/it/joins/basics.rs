@@ -44,7 +44,8 @@ async fn node_without_timeout(cluster: &Cluster, name: &str) -> TestNode {
     cluster.start(Builder::new(config)).await
 }
 
-/// Joins valid, dead, hostile and misspelt seeds at the same time. The seed that never answers does not delay the others.
+/// Joins valid, dead, hostile and misspelt seeds at the same time. The seed that never answers does
+/// not delay the others.
 async fn each_seed_has_its_own_result(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
@@ -98,7 +99,8 @@ async fn each_seed_has_its_own_result(setup: Setup) {
     assert_eq!(results[1].attempts[0].addr, a.addr());
 }
 
-/// Returns whether the error fits an address at which nothing listens: TCP is refused, and QUIC gets no answer.
+/// Returns whether the error fits an address at which nothing listens: TCP is refused, and QUIC
+/// gets no answer.
 fn has_no_listener(error: &ExchangeError) -> bool {
     matches!(error, ExchangeError::Io { .. } | ExchangeError::Timeout { .. })
 }

@@ -107,7 +107,8 @@ async fn small_seed(cluster: &Cluster, change: impl FnOnce(&mut Config)) -> Test
     cluster.start(Builder::new(config).delegate(Large)).await
 }
 
-/// Takes the only place for push/pulls until the stream is dropped: sends a request, and reads one byte of the answer.
+/// Takes the only place for push/pulls until the stream is dropped: sends a request, and reads one
+/// byte of the answer.
 async fn occupy(
     from: &TestTransport,
     seed: &TestNode,
@@ -134,8 +135,8 @@ fn error_of<T>(joined: Result<T, JoinError>) -> ExchangeError {
     }
 }
 
-/// Go's format has no busy answer. A push/pull waits for a place, and gets an error after a third of the seed's
-/// `stream_timeout`.
+/// Go's format has no busy answer. A push/pull waits for a place, and gets an error after a third
+/// of the seed's `stream_timeout`.
 #[tokio::test(start_paused = true)]
 async fn a_push_pull_in_gos_format_waits_before_it_is_rejected() {
     let cluster = delayed_cluster();
@@ -220,8 +221,8 @@ async fn a_join_that_is_cancelled_between_attempts_is_not_retried() {
     assert_eq!((after.joins_retried, after.push_pulls), (before.joins_retried, before.push_pulls));
 }
 
-/// A stream without a place gets the busy answer before its request is read completely, because requests may be long.
-/// The answer is encrypted with the key of the request.
+/// A stream without a place gets the busy answer before its request is read completely, because
+/// requests may be long. The answer is encrypted with the key of the request.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn rejected_streams_get_a_busy_answer() {
@@ -252,7 +253,8 @@ async fn rejected_streams_get_a_busy_answer() {
             let error = error_of(within("the end of the join", node.join([&to])).await);
             assert!(matches!(error, ExchangeError::Busy { .. }), "{}: {error}", node.name());
         }
-        // The seed has read the short request, and knows that it is a join. It has not read all of the long one.
+        // The seed has read the short request, and knows that it is a join. It has not read all of
+        // the long one.
         assert!(seed.stats().await.unwrap().joins_deferred > 0);
         assert!(seed.drops().streams > 0);
         drop(held);

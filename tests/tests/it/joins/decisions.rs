@@ -152,7 +152,8 @@ impl Delegate for SlowAdmission {
     }
 }
 
-/// A decision takes longer than a push/pull may wait in the queue. The second join waits behind the first decision.
+/// A decision takes longer than a push/pull may wait in the queue. The second join waits behind the
+/// first decision.
 async fn a_slow_admission_does_not_make_the_seed_busy(setup: Setup) {
     let cluster = Cluster::new(setup);
     let config = quick("slow");
@@ -276,7 +277,8 @@ fn rejection(join: Result<Vec<SeedResult>, JoinError>) -> Rejection {
     }
 }
 
-/// The seed rejects the second node and reports the conflict. The leave of the second node does not affect the first.
+/// The seed rejects the second node and reports the conflict. The leave of the second node does not
+/// affect the first.
 async fn the_first_node_keeps_a_claimed_name(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;

@@ -27,7 +27,8 @@ scenarios! {
 /// No gossip tick within a test.
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// When `leave` returns, the leave message has been sent. The node can stop at once, and no member reports a failure.
+/// When `leave` returns, the leave message has been sent. The node can stop at once, and no member
+/// reports a failure.
 async fn the_leave_message_reaches_all_members(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(5).await;

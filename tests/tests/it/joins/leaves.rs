@@ -49,7 +49,8 @@ async fn silent_members_delay_a_leave_by_two_probe_timeouts() {
     assert!(began.elapsed() < nodes[1].settings().await.unwrap().probe_timeout * 3);
 }
 
-/// Stops a node at this time after the start of its join. Returns the state in which its seed then lists it.
+/// Stops a node at this time after the start of its join. Returns the state in which its seed then
+/// lists it.
 async fn state_after_short_life(over: Over, life: Duration, drops_join: bool) -> Option<NodeState> {
     let cluster = Cluster::in_memory(1);
     let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };

@@ -43,7 +43,8 @@ fn keep_updating_meta(node: TestNode) {
     });
 }
 
-/// Starts distant members that update their meta each second, and returns a node that has just joined them.
+/// Starts distant members that update their meta each second, and returns a node that has just
+/// joined them.
 async fn join_busy_members(cluster: &Cluster, members: usize) -> TestNode {
     let link = LinkConfig { delay: SECOND / 20, ..LinkConfig::default() };
     cluster.network().set_default_link(link);

@@ -284,8 +284,8 @@ async fn invalid_seeds_are_rejected_at_the_start() {
     assert!(error.contains("`seeds`"), "{error}");
 }
 
-/// Returns a name server with the same records. It answers after a pause, and ignores the queries for which `silent`
-/// returns true.
+/// Returns a name server with the same records. It answers after a pause, and ignores the queries
+/// for which `silent` returns true.
 async fn delayed_server(
     server: &NameServer,
     pause: Duration,

@@ -34,7 +34,8 @@ async fn play(to: &TestNode, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// Key 2 became known, so the rotation to it was undone. The attacker has recorded its requests, and sends them again.
+/// Key 2 became known, so the rotation to it was undone. The attacker has recorded its requests,
+/// and sends them again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replayed_requests_about_keys_have_no_effect() {
     let cluster = Cluster::new(Setup::Net);
@@ -67,8 +68,8 @@ async fn a_replayed_message_is_delivered_once() {
     assert_eq!(messages.next().await, None);
 }
 
-/// Key 1 became known. Key 2 was installed on every node by hand, as the documentation describes. Some nodes still have
-/// key 1.
+/// Key 1 became known. Key 2 was installed on every node by hand, as the documentation describes.
+/// Some nodes still have key 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_installed_by_hand_is_not_sent_to_nodes_with_the_old_one() {
     let cluster = Cluster::new(Setup::Net);
@@ -208,8 +209,8 @@ async fn a_rotation_reports_dead_members_that_were_reaped() {
     assert_eq!(absent, [gone.as_str()]);
 }
 
-/// They get a plaintext error. Each encrypted error would count towards the key's limit of messages, and the attacker
-/// could choose its place in a stream.
+/// They get a plaintext error. Each encrypted error would count towards the key's limit of
+/// messages, and the attacker could choose its place in a stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_without_a_key_get_no_encrypted_answers() {
     let cluster = Cluster::new(Setup::Net);

@@ -1,4 +1,5 @@
-//! Labels and encryption: which nodes can join, why others are rejected, and keys that change at run time.
+//! Labels and encryption: which nodes can join, why others are rejected, and keys that change at
+//! run time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -172,7 +173,8 @@ async fn clusters_with_different_labels_do_not_mix(setup: Setup) {
     join_all(&[a, c]).await;
 }
 
-/// First all nodes accept the label, then all send it, then all check it. Each step replaces one node after another.
+/// First all nodes accept the label, then all send it, then all check it. Each step replaces one
+/// node after another.
 async fn a_running_cluster_gets_a_label(setup: Setup) {
     for key in [None, Some(1)] {
         let step = |name: &str, label: &str, outgoing: bool, inbound: InboundLabel| {
@@ -441,7 +443,8 @@ async fn a_key_rotation_loses_no_messages(setup: Setup) {
     assert_eq!(seen.len() as u64, sent, "of the messages that were acknowledged");
 }
 
-/// The receiver confirms a message with the key of that message, which the sender has removed in the meantime.
+/// The receiver confirms a message with the key of that message, which the sender has removed in
+/// the meantime.
 async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ring = keyring(&[1]);

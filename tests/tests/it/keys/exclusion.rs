@@ -121,7 +121,8 @@ async fn an_excluded_host_makes_no_member_unhealthy_after_many_failures() {
     assert!(!cluster.members[&EXCLUDED].health().await.unwrap().is_healthy());
 }
 
-/// Excludes the host some time after another member has begun a rotation. Returns whether that rotation was cancelled.
+/// Excludes the host some time after another member has begun a rotation. Returns whether that
+/// rotation was cancelled.
 async fn exclude_during_rotation(delay: Duration, chosen_key: Option<u8>) -> bool {
     let cluster = prepare_with(Config::wan).await;
     let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };

@@ -1,4 +1,5 @@
-//! What members record about keys and absent members: removals, given-up members, and the count of messages.
+//! What members record about keys and absent members: removals, given-up members, and the count of
+//! messages.
 
 use std::fs;
 use std::time::Duration;

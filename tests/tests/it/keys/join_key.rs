@@ -261,7 +261,8 @@ impl Turnover {
         sleep_until(end).await;
     }
 
-    /// Replaces the oldest host that is no seed, or a seed at its address. Every second host crashes.
+    /// Replaces the oldest host that is no seed, or a seed at its address. Every second host
+    /// crashes.
     async fn replace_host(&mut self) {
         let is_seed = self.replaced % 10 == 9;
         let old = if is_seed {

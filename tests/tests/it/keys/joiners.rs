@@ -99,7 +99,8 @@ impl Site {
         }
     }
 
-    /// Joins with one key, and checks that the host has exactly the `expected` keys, the primary first.
+    /// Joins with one key, and checks that the host has exactly the `expected` keys, the primary
+    /// first.
     async fn assert_given(&mut self, number: usize, has: u8, expected: &[u8]) {
         let encryption = if has == 1 { join_key() } else { Encryption::new(keyring(&[has])) };
         let node = self.start(number, encryption).await;

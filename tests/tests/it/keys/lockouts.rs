@@ -105,7 +105,8 @@ async fn a_forced_rotation_locks_out_and_health_names_the_key(setup: Setup) {
     assert!(!names_key(&nodes[0].health().await.unwrap().findings));
 }
 
-/// Replaces a node's file by the swap of a symbolic link, as Kubernetes does. On Windows, such links need privileges.
+/// Replaces a node's file by the swap of a symbolic link, as Kubernetes does. On Windows, such
+/// links need privileges.
 fn publish(directory: &Path, node: &str, numbers: &[u8]) {
     let version = directory.join(format!("{node}-{numbers:?}"));
     KeyringFile::save(&version, &numbers.iter().map(|n| key(*n)).collect::<Vec<_>>()).unwrap();

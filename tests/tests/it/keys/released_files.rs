@@ -1,8 +1,8 @@
-//! The keyring and the files beside it, as the agents of 0.1.3 (commit df040a06), 0.1.4 (2a68290d) and 0.1.5
-//! (ef481297) have written them.
+//! The keyring and the files beside it, as the agents of 0.1.3 (commit df040a06), 0.1.4 (2a68290d)
+//! and 0.1.5 (ef481297) have written them.
 //!
-//! Each cluster of three members had rotated from key 1 to key 2. Member 2 then failed, and the others rotated to key 3
-//! with a grace period of 100 years.
+//! Each cluster of three members had rotated from key 1 to key 2. Member 2 then failed, and the
+//! others rotated to key 3 with a grace period of 100 years.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Streams that are open while their key is removed.
 //!
-//! A relay stands between the dialling node and the member. It opens its stream at once, and holds back the dialler's
-//! bytes until the test releases them.
+//! A relay stands between the dialling node and the member. It opens its stream at once, and holds
+//! back the dialler's bytes until the test releases them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

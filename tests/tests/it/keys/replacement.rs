@@ -1,4 +1,5 @@
-//! A rotation makes a key that locks out the members that the operator wants out, or reports why it has not.
+//! A rotation makes a key that locks out the members that the operator wants out, or reports why it
+//! has not.
 
 use std::time::Duration;
 
@@ -150,7 +151,8 @@ async fn a_member_with_only_a_removed_key_names_its_stale_file() {
     assert_eq!(cluster.held(2), [fingerprint(1)]);
 }
 
-/// The seed needs about six round trips to send the new key, and the removal may fall into this time.
+/// The seed needs about six round trips to send the new key, and the removal may fall into this
+/// time.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_distant_node_that_joins_before_the_removal_gets_the_new_key() {

@@ -1,6 +1,7 @@
 //! Key rotations in virtual time, mostly with long delays between the members.
 //!
-//! Meanwhile other members rotate, join, cancel or leave. Each seed has other delays and another time for that.
+//! Meanwhile other members rotate, join, cancel or leave. Each seed has other delays and another
+//! time for that.
 
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ async fn start_with_keys(
     cluster.start(Builder::new(config)).await
 }
 
-/// Starts members with these keys, and waits until they know each other. Then each link gets a random delay.
+/// Starts members with these keys, and waits until they know each other. Then each link gets a
+/// random delay.
 async fn distant_members(
     distance: Distance,
     seed: u64,
@@ -148,7 +150,8 @@ async fn the_old_key_stays_for_a_while() {
     assert!(began.elapsed() >= Duration::from_secs(1));
 }
 
-/// The rotation was cancelled when some members had its key. Then another rotation replaced all keys.
+/// The rotation was cancelled when some members had its key. Then another rotation replaced all
+/// keys.
 #[tokio::test(start_paused = true)]
 async fn the_key_of_a_cancelled_rotation_is_not_used_again() {
     let (_, nodes, _) = distant_members(FAR, 1, 4, &[1]).await;

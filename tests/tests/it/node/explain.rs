@@ -20,7 +20,8 @@ async fn finds(at: &TestNode, of: &str, is: impl Fn(&Finding) -> bool) -> bool {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_cut_off_in_one_direction_is_explained_on_both_sides() {
     let cluster = Cluster::new(Setup::Memory);
-    // Suspicions last long enough for every other node to receive a packet of the node that is cut off.
+    // Suspicions last long enough for every other node to receive a packet of the node that is cut
+    // off.
     let nodes = cluster.joined_with(5, |config| config.protocol.suspicion_mult = 15).await;
     let (cut_off, others) = nodes.split_last().unwrap();
     // The views may agree after exchanges over streams alone.

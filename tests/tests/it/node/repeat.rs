@@ -20,7 +20,8 @@ use tokio::time::{Instant, sleep};
 
 const MEMBERS: u8 = 6;
 const SECOND: Duration = Duration::from_secs(1);
-/// With this variable, the test `runs_repeat_in_another_process` is the other process, and writes its logs there.
+/// With this variable, the test `runs_repeat_in_another_process` is the other process, and writes
+/// its logs there.
 const LOG_FILE: &str = "MEMBERLIST_REPEAT_LOG";
 
 /// Everything that the applications of one run see, in order and with its virtual time.
@@ -160,7 +161,8 @@ async fn work(node: TestNode, log: Log) {
     }
 }
 
-/// Returns the log of a run, which ends with the digest of its packets, and the key that the run has generated.
+/// Returns the log of a run, which ends with the digest of its packets, and the key that the run
+/// has generated.
 fn run(seed: u64) -> (Vec<String>, Option<Fingerprint>) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().start_paused(true).build().unwrap().block_on(async {

@@ -1,4 +1,5 @@
-//! Combinations of settings. A node works with them, or returns an error at the start that names the conflict.
+//! Combinations of settings. A node works with them, or returns an error at the start that names
+//! the conflict.
 
 use memberlist::protocol::DropReason;
 use memberlist::{Builder, Config, Encryption, InboundLabel, NodeState, StartError};
@@ -22,7 +23,8 @@ fn with_layers(name: &str, label: usize, meta: usize) -> Config {
 /// Such a node could not refute its death.
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_alive_message_does_not_fit_a_packet_is_not_started() {
-    // 1,400 bytes, less 257 for the label, 29 for the encryption, 128 for other fields, and 100 for the name.
+    // 1,400 bytes, less 257 for the label, 29 for the encryption, 128 for other fields, and 100 for
+    // the name.
     let (name, room) = ("c".repeat(100), 886);
     started(with_layers(&name, 255, room)).await.unwrap();
     let mut too_much = with_layers(&name, 255, room + 1);

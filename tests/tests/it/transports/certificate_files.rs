@@ -33,7 +33,8 @@ fn issuer(ca: &ClusterCa) -> Issuer<'static, KeyPair> {
     Issuer::from_ca_cert_pem(ca.cert_pem(), KeyPair::from_pem(ca.key_pem()).unwrap()).unwrap()
 }
 
-/// Returns a list that revokes the certificates of these nodes. A serial number is the name of its node.
+/// Returns a list that revokes the certificates of these nodes. A serial number is the name of its
+/// node.
 fn revoking(ca: &ClusterCa, nodes: &[&str]) -> rcgen::CertificateRevocationList {
     let now = SystemTime::now();
     let entry = |node: &&str| RevokedCertParams {

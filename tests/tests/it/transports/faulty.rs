@@ -88,7 +88,8 @@ async fn broken_sockets_are_retried_with_backoff() {
     }
 }
 
-/// If such a peer counted as one without a verified name, it could send messages in the name of any member.
+/// If such a peer counted as one without a verified name, it could send messages in the name of any
+/// member.
 #[tokio::test(start_paused = true)]
 async fn peers_whose_verified_name_is_too_long_are_rejected() {
     let cluster = Cluster::in_memory(1);

@@ -22,7 +22,8 @@ fn tcp(node: &TestNode) -> &TcpTransport {
     }
 }
 
-/// Starts three nodes with keys, each behind a proxy that hides the source of connections. Waits for their idle streams.
+/// Starts three nodes with keys, each behind a proxy that hides the source of connections. Waits
+/// for their idle streams.
 async fn behind_sidecars(setup: Setup) -> (Vec<TestNode>, Vec<Middlebox>) {
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();

@@ -213,7 +213,8 @@ async fn bytes_in_a_minute((near, far): &mut (QuicStream, QuicStream)) -> usize 
     total
 }
 
-/// Runs one flow for each algorithm. Returns the share of the first flow and of the dropped packets, in percent.
+/// Runs one flow for each algorithm. Returns the share of the first flow and of the dropped
+/// packets, in percent.
 async fn compete(algorithms: &[CongestionControl], excess: Excess) -> (usize, f64) {
     let cluster = cluster();
     set_round_trip(&cluster, ROUND_TRIP);

@@ -1,4 +1,5 @@
-//! The start and the errors of nodes over QUIC without certificates. The setup `over_quic_with_keys` runs the scenarios of their clusters.
+//! The start and the errors of nodes over QUIC without certificates. The setup
+//! `over_quic_with_keys` runs the scenarios of their clusters.
 
 use std::sync::Arc;
 

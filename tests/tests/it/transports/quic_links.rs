@@ -143,7 +143,8 @@ async fn exchange_bytes(stream: &mut QuicStream) {
     stream.read_exact(&mut bytes).await.unwrap();
 }
 
-/// No packets are sent, so no dial replaces the connection. Both ends also repeat their data at the same moments.
+/// No packets are sent, so no dial replaces the connection. Both ends also repeat their data at the
+/// same moments.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_connection_that_is_busy_in_both_directions_resumes_after_an_outage() {
@@ -168,13 +169,15 @@ async fn resumes_after_an_outage(algorithm: CongestionControl) {
         sleep(SECOND / 100).await;
         let both = async { tokio::join!(exchange_bytes(&mut near), exchange_bytes(&mut far)) };
 
-        // The delay of loss probes doubles, so the first one after the outage leaves within twice its length.
+        // The delay of loss probes doubles, so the first one after the outage leaves within twice
+        // its length.
         let resumed = timeout((2 * seconds + 2) * SECOND, both).await;
         assert!(resumed.is_ok(), "{algorithm:?}, outage of {seconds} s");
     }
 }
 
-/// A seed releases its connections during a mass join, while the first request of a joiner may be lost.
+/// A seed releases its connections during a mass join, while the first request of a joiner may be
+/// lost.
 #[tokio::test(start_paused = true)]
 async fn a_released_connection_waits_for_the_repetition_of_a_lost_request() {
     let cluster = cluster();
@@ -278,7 +281,8 @@ impl Hooks for SentBytes {
     }
 }
 
-/// Each lost ping causes an indirect probe. With a handshake for most of these probes, a node would send about 300 B/s.
+/// Each lost ping causes an indirect probe. With a handshake for most of these probes, a node would
+/// send about 300 B/s.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn an_idle_cluster_sends_few_bytes_despite_loss() {
@@ -306,7 +310,8 @@ async fn an_idle_cluster_sends_few_bytes_despite_loss() {
     assert!(rate <= 260, "each node sends {rate} B/s");
 }
 
-/// Returns the connections that an idle cluster dials in the two minutes after a further member has joined.
+/// Returns the connections that an idle cluster dials in the two minutes after a further member has
+/// joined.
 async fn dials_after_a_join(keys: &[u8]) -> u64 {
     const MEMBERS: usize = 30;
     let cluster = cluster();

@@ -1,4 +1,5 @@
-//! All intended differences from Go. Each one is tested like any other expectation, and has its own examples.
+//! All intended differences from Go. Each one is tested like any other expectation, and has its own
+//! examples.
 
 use memberlist_protocol::{MAX_INCARNATION, MAX_INCARNATION_JUMP, NodeState};
 use serde_json::{Value, json};
@@ -121,7 +122,8 @@ pub(crate) const ALL: &[Departure] = &[
                 (Given::PushPull { state, .. }, Subject::Other(None)) => {
                     *state == Some(NodeState::Alive)
                 }
-                // Other messages about unknown nodes are ignored, and so are old incarnations of known ones.
+                // Other messages about unknown nodes are ignored, and so are old incarnations of
+                // known ones.
                 (_, Subject::Other(None)) => false,
                 _ => incarnation > KNOWN || is_alive(inputs),
             };

@@ -76,7 +76,8 @@ fn port(case: &Case) -> Outcome {
     Ok(case.compare(&case.expect, &got))
 }
 
-/// Go's errors for addresses, by the constant part of their text, with the names that the tests compare.
+/// Go's errors for addresses, by the constant part of their text, with the names that the tests
+/// compare.
 const GO_ERRORS: [(&str, &str); 9] = [
     ("empty node name", "no name"),
     ("invalid syntax", "bad port"),
@@ -104,7 +105,8 @@ fn resolve(case: &Case) -> Outcome {
     let (addrs, error) = match JoinAddress::parse(case.text("s")?, JOIN_PORT) {
         Ok(address) => match (address.ip(), found_by_lookup(&case.expect)) {
             (Some(ip), _) => (vec![describe(&address, ip)], ""),
-            // A host name that needs a lookup. It did not exist on the network where the case was captured.
+            // A host name that needs a lookup. It did not exist on the network where the case was
+            // captured.
             (None, found) if found.is_empty() => (vec![], "nothing to dial"),
             (None, found) => (found.into_iter().map(|ip| describe(&address, ip)).collect(), ""),
         },
@@ -118,7 +120,8 @@ fn resolve(case: &Case) -> Outcome {
     Ok(case.compare(&expect, &json!({ "addrs": addrs, "error": error })))
 }
 
-/// Returns the addresses that Go found. The lookup is not tested, only the port and the name that are added.
+/// Returns the addresses that Go found. The lookup is not tested, only the port and the name that
+/// are added.
 fn found_by_lookup(expect: &Value) -> Vec<IpAddr> {
     let ip = |text: &str| text.strip_prefix("ip=")?.split(' ').next()?.parse().ok();
     let addrs = expect.get("addrs").and_then(Value::as_array);

@@ -1,8 +1,9 @@
-//! Compares the state machine and the outer layers with the recorded behaviour of HashiCorp's Go memberlist.
+//! Compares the state machine and the outer layers with the recorded behaviour of HashiCorp's Go
+//! memberlist.
 //!
-//! Every case of every `*.json` file in `vectors/hashicorp/` is run. The fields of a case select its runner. So further
-//! cases of a known kind need no code, and a case of an unknown kind fails. `departures.rs` lists the intended
-//! differences.
+//! Every case of every `*.json` file in `vectors/hashicorp/` is run. The fields of a case select
+//! its runner. So further cases of a known kind need no code, and a case of an unknown kind fails.
+//! `departures.rs` lists the intended differences.
 
 mod case;
 mod departures;

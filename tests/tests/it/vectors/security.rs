@@ -63,8 +63,8 @@ fn with_head(head: usize, content: &[u8]) -> Vec<u8> {
     buffer
 }
 
-/// Compares our bytes with the captured ones, and our result with the expected one if there is one. The message that Go
-/// sealed must also open to its plaintext.
+/// Compares our bytes with the captured ones, and our result with the expected one if there is one.
+/// The message that Go sealed must also open to its plaintext.
 fn compare(case: &Case, ours: &[u8], opened: Result<String, String>) -> Outcome {
     let captured = json!({ "hex": case.hex, "opened": case.text("plaintext")? });
     let opened = opened.unwrap_or_else(|error| error);

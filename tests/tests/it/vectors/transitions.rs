@@ -1,4 +1,5 @@
-//! One message to a state machine in a known state. The message is about another node, or about the node itself.
+//! One message to a state machine in a known state. The message is about another node, or about the
+//! node itself.
 
 use std::time::{Duration, Instant};
 
@@ -234,7 +235,8 @@ fn apply(inputs: &Inputs) -> Result<Value, String> {
 }
 
 impl Inputs {
-    /// Returns whether Go gives the dead member's name to another address. The member has been dead for an hour.
+    /// Returns whether Go gives the dead member's name to another address. The member has been dead
+    /// for an hour.
     pub(crate) fn is_reclaimable(&self) -> bool {
         !self.reclaim.is_zero() && self.reclaim <= Duration::from_secs(3600)
     }

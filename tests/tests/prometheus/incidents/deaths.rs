@@ -57,7 +57,8 @@ pub(super) async fn a_member_whose_address_has_another_name_is_lost() -> Scraper
     scraper
 }
 
-/// The reporting member stands for a Go node: it uses Go's format, and exports none of these metrics.
+/// The reporting member stands for a Go node: it uses Go's format, and exports none of these
+/// metrics.
 pub(super) async fn a_member_that_is_reported_dead_in_gos_format_is_lost() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
     let cluster = Cluster::new(Setup::Hashicorp);

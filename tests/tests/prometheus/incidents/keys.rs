@@ -62,7 +62,8 @@ pub(super) async fn a_rotation_without_a_keyring_file_is_unsaved() -> Scraper {
     scraper
 }
 
-/// Starts a node with a keyring file that was last changed 100 days ago. `n` processes have the node's name.
+/// Starts a node with a keyring file that was last changed 100 days ago. `n` processes have the
+/// node's name.
 async fn with_old_key(n: usize) -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
     let directory = tempfile::tempdir().unwrap();

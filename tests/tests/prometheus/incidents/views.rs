@@ -79,7 +79,8 @@ pub(super) async fn a_rejected_member_is_a_disagreement() -> Scraper {
     scraper
 }
 
-/// A firewall blocks the streams of `n0`, and the network loses the packets that are large enough for the update.
+/// A firewall blocks the streams of `n0`, and the network loses the packets that are large enough
+/// for the update.
 pub(super) async fn a_node_that_misses_updates_does_not_converge() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
     let cluster = Cluster::new(Setup::Memory);

@@ -21,7 +21,8 @@ pub(crate) fn v6(port: u16) -> SocketAddr {
     (Ipv6Addr::LOCALHOST, port).into()
 }
 
-/// Returns whether this machine has the address `::1`. Otherwise it writes a line at which `.ci/run` fails.
+/// Returns whether this machine has the address `::1`. Otherwise it writes a line at which
+/// `.ci/run` fails.
 pub(crate) fn has_ipv6() -> bool {
     let has = UdpSocket::bind(v6(0)).is_ok();
     if !has {

@@ -14,7 +14,8 @@ use memberlist_transport_quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig}
 /// The limit for each step. It only ends steps that hang, so it is long enough for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns a runtime whose clock omits stalls of the thread. A stall would make waiting packets too old for a dial.
+/// Returns a runtime whose clock omits stalls of the thread. A stall would make waiting packets too
+/// old for a dial.
 pub(crate) fn paced_runtime() -> tokio::runtime::Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build().unwrap();
@@ -27,7 +28,8 @@ pub(crate) fn ca() -> ClusterCa {
 }
 
 pub(crate) fn config(tls: TlsConfig) -> QuicConfig {
-    // All tests share one process, and together they need more file descriptors than macOS allows by default.
+    // All tests share one process, and together they need more file descriptors than macOS allows
+    // by default.
     rlimit::increase_nofile_limit(u64::MAX).unwrap();
     QuicConfig::new("127.0.0.1:0".parse().unwrap(), tls)
 }
@@ -42,7 +44,8 @@ pub(crate) fn bind_with(tls: TlsConfig, change: impl FnOnce(&mut QuicConfig)) ->
     QuicTransport::bind(config).unwrap()
 }
 
-/// Binds a transport whose advertised address cannot be dialled, so that a relay is the only path to it.
+/// Binds a transport whose advertised address cannot be dialled, so that a relay is the only path
+/// to it.
 pub(crate) fn bind_hidden(tls: TlsConfig) -> QuicTransport {
     bind_with(tls, |config| config.advertise_addr = Some(([127, 0, 0, 1], 9).into()))
 }

@@ -29,8 +29,8 @@ impl Path {
     }
 }
 
-/// Forwards datagrams between one client and one server. The client sends to `addr`. The server sees another address
-/// of the relay, which [`move_on`](Relay::move_on) changes.
+/// Forwards datagrams between one client and one server. The client sends to `addr`. The server
+/// sees another address of the relay, which [`move_on`](Relay::move_on) changes.
 pub(crate) struct Relay {
     pub(crate) addr: SocketAddr,
     pub(crate) path: Arc<Path>,
@@ -58,7 +58,8 @@ impl Relay {
         Self::between(socket().await, server).await
     }
 
-    /// Binds a transport that advertises the address of a relay, as behind a port mapping. Its own dials bypass the relay.
+    /// Binds a transport that advertises the address of a relay, as behind a port mapping. Its own
+    /// dials bypass the relay.
     pub(crate) async fn mapping(
         bind: impl FnOnce(SocketAddr) -> QuicTransport,
     ) -> (QuicTransport, Self) {

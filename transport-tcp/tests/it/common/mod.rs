@@ -12,7 +12,8 @@ use tokio::time::timeout;
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) fn config() -> TcpConfig {
-    // All tests share one process, and together they need more file descriptors than macOS allows by default.
+    // All tests share one process, and together they need more file descriptors than macOS allows
+    // by default.
     rlimit::increase_nofile_limit(u64::MAX).unwrap();
     TcpConfig::new("127.0.0.1:0".parse().unwrap())
 }

@@ -68,7 +68,8 @@ async fn on_sockets(addr: Option<SocketAddr>) -> StreamTransport {
 
 static LISTENERS: Mutex<Vec<(Acceptor, JoinHandle<()>)>> = Mutex::new(Vec::new());
 
-/// The suite expects a free port after `close`, but the application's listener ends in a task of its own.
+/// The suite expects a free port after `close`, but the application's listener ends in a task of
+/// its own.
 async fn until_closed_ports_are_free() {
     let are_free =
         || lock(&LISTENERS).iter().all(|(it, task)| !it.is_closed() || task.is_finished());

@@ -31,7 +31,8 @@ fn without_dials(config: StreamConfig) -> StreamTransport {
     StreamTransport::new(config, refuse).unwrap()
 }
 
-/// Returns a transport whose dials all reach `server`. `near` and `far` wrap the two ends of each stream.
+/// Returns a transport whose dials all reach `server`. `near` and `far` wrap the two ends of each
+/// stream.
 fn dialling<N: Into<Connection> + Send + 'static, F: Into<Connection>>(
     config: StreamConfig,
     server: &StreamTransport,

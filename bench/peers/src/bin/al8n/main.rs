@@ -1,5 +1,5 @@
-//! Runs nodes of the crate `memberlist` by al8n, over UDP and TCP on tokio. With the argument `packets`, it measures
-//! packets.
+//! Runs nodes of the crate `memberlist` by al8n, over UDP and TCP on tokio. With the argument
+//! `packets`, it measures packets.
 
 mod packets;
 
@@ -53,8 +53,8 @@ impl EventDelegate for Deaths {
     async fn notify_join(&self, _: Arc<NodeState<Id, SocketAddr>>) {}
 
     async fn notify_leave(&self, node: Arc<NodeState<Id, SocketAddr>>) {
-        // The library does not distinguish deaths from leave messages. The benchmark ignores the nodes that it stops
-        // with a leave message.
+        // The library does not distinguish deaths from leave messages. The benchmark ignores the
+        // nodes that it stops with a leave message.
         self.0.died(node.id());
     }
 

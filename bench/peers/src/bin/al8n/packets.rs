@@ -1,4 +1,5 @@
-//! Writes and encrypts a gossip packet, and decrypts and reads it, like the network code of the library.
+//! Writes and encrypts a gossip packet, and decrypts and reads it, like the network code of the
+//! library.
 
 use std::hint::black_box;
 use std::net::SocketAddr;

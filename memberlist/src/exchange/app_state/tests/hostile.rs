@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Sends requests to a node. Returns the answer to the last one, and the result of the answering side.
+/// Sends requests to a node. Returns the answer to the last one, and the result of the answering
+/// side.
 async fn served(
     side: &Side,
     from: Peer,

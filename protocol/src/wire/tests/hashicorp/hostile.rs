@@ -12,7 +12,8 @@ use crate::wire::{CompressionError, PacketError, PacketReader, WireFormat};
 
 /// The largest decompressed size of a packet.
 const MOST: usize = 65_507;
-/// The largest memory that a reader may keep: for decompressed bytes, and for the positions of the shortest parts.
+/// The largest memory that a reader may keep: for decompressed bytes, and for the positions of the
+/// shortest parts.
 const MOST_KEPT: usize = 6 << 20;
 
 fn nack() -> Vec<u8> {

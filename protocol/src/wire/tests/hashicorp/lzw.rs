@@ -83,7 +83,8 @@ fn decoded(bytes: &[u8], limit: usize) -> Result<Vec<u8>, CompressionError> {
     done.map(|()| content)
 }
 
-/// Returns bytes in which no pair of neighbours repeats. Each byte is then a code, and fills the table.
+/// Returns bytes in which no pair of neighbours repeats. Each byte is then a code, and fills the
+/// table.
 fn no_pair_twice(len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len);
     // Each step visits all bytes in another order.
@@ -177,7 +178,8 @@ fn a_stream_is_read_as_go_reads_it() {
     malformed(&[]);
     malformed(&[(CLEAR, 9)]);
     malformed(&[(97, 9), (98, 9)]);
-    // These codes have no entry yet. Right after a clear code, a code cannot refer to the entry that it creates.
+    // These codes have no entry yet. Right after a clear code, a code cannot refer to the entry
+    // that it creates.
     malformed(&[(258, 9), (END, 9)]);
     malformed(&[(97, 9), (259, 9), (END, 9)]);
     malformed(&[(97, 9), (98, 9), (CLEAR, 9), (258, 9), (END, 9)]);

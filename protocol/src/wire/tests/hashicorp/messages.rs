@@ -10,7 +10,8 @@ use crate::stats::DropReason;
 use crate::wire::hashicorp::{Body, ReadError, Reader, body};
 use crate::wire::{PacketError, PacketReader, WireFormat};
 
-/// Returns the message that remains after an encoding in Go's format. A broadcast becomes a user message.
+/// Returns the message that remains after an encoding in Go's format. A broadcast becomes a user
+/// message.
 fn kept<'a>(message: &Message<'a>) -> Message<'a> {
     match *message {
         Message::Broadcast(broadcast) => Message::User(broadcast.payload),

@@ -164,7 +164,8 @@ fn formats_do_not_mix_within_a_packet() {
     assert_eq!(errors, 1);
 }
 
-/// In a mixed cluster, a message in Go's format also announces that its sender reads the native format.
+/// In a mixed cluster, a message in Go's format also announces that its sender reads the native
+/// format.
 #[test]
 fn an_ack_announces_the_native_format_in_a_field_of_its_own() {
     let ack = |native| part(&Message::Ack(Ack { sequence: 42, payload: b"", native }));

@@ -1,5 +1,6 @@
-//! HashiCorp memberlist's format. The `memberlist-tests` crate checks it with packets and streams captured from Go. The
-//! tests here cover what the captures do not have: all values, limits, and hostile input.
+//! HashiCorp memberlist's format. The `memberlist-tests` crate checks it with packets and streams
+//! captured from Go. The tests here cover what the captures do not have: all values, limits, and
+//! hostile input.
 
 mod hostile;
 mod lzw;

@@ -283,7 +283,8 @@ proptest! {
             let promised = part.len() + writer.part_overhead() <= before;
             let pushed = if *encoded { writer.push_encoded(&part) } else { writer.push(&message) };
             prop_assert!(pushed || !promised, "{} bytes into {}", part.len(), before);
-            // Only a single part may use more than the reported free room, because it needs no compound.
+            // Only a single part may use more than the reported free room, because it needs no
+            // compound.
             prop_assert!(promised || !pushed || kept.is_empty());
             if pushed {
                 kept.push(Ok(part));

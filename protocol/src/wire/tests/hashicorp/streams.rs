@@ -18,7 +18,8 @@ const PORT: u16 = 7946;
 /// The message of a stream, and whether the stream may end after it.
 type Outcome = (Result<Option<StreamItem>, StreamError>, Result<(), StreamError>);
 
-/// Reads bytes that arrive in pieces. The lengths of the pieces repeat. The message is taken as soon as it is complete.
+/// Reads bytes that arrive in pieces. The lengths of the pieces repeat. The message is taken as
+/// soon as it is complete.
 pub(super) fn receive(bytes: &[u8], pieces: &[usize], limits: StreamLimits) -> Outcome {
     let mut reader = MessageReader::new(WireFormat::Hashicorp, limits, PORT);
     let (mut came, mut rest) = (Ok(None), bytes);
@@ -64,7 +65,8 @@ pub(super) fn go_sending() -> impl Strategy<Value = Sending> {
     sending().prop_filter("not in Go's format", is_go)
 }
 
-/// Returns the message as a peer receives it. Go's format has no sender of a state and no extensions.
+/// Returns the message as a peer receives it. Go's format has no sender of a state and no
+/// extensions.
 pub(super) fn item(sending: &Sending) -> StreamItem {
     match sending.item() {
         StreamItem::PushPull(mut state) => {
@@ -81,7 +83,8 @@ pub(super) fn header(nodes: &str, user_state: &str) -> Vec<u8> {
     hex(&format!("06 83 {} {nodes} {} {user_state}", keys.0, keys.1))
 }
 
-/// Returns a node with a name, an address and these fields. Keys are text, and values are hex digits.
+/// Returns a node with a name, an address and these fields. Keys are text, and values are hex
+/// digits.
 pub(super) fn node(fields: &str) -> Vec<u8> {
     let more = fields.matches("=").count() as u8;
     let mut node = vec![0x80 | (2 + more)];

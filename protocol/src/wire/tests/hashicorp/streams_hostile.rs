@@ -13,8 +13,8 @@ use crate::wire::stream::*;
 
 const PORT: u16 = 7946;
 
-/// Returns how often the reader tried to decode an object, and how many bytes it read for that. The bytes arrive in
-/// pieces of this length.
+/// Returns how often the reader tried to decode an object, and how many bytes it read for that. The
+/// bytes arrive in pieces of this length.
 fn work(bytes: &[u8], piece: usize) -> (usize, usize) {
     let mut reader = HashicorpReader::new(StreamLimits::default(), PORT);
     for piece in bytes.chunks(piece) {

@@ -126,7 +126,8 @@ async fn at_most_a_third_of_the_candidates_are_omitted() {
     timeout(SECOND * 330, all_return).await.unwrap();
 }
 
-/// Returns how often the keys of a flapping member move in ten minutes, in the snapshots of another member.
+/// Returns how often the keys of a flapping member move in ten minutes, in the snapshots of another
+/// member.
 async fn moves_in_ten_minutes(down: u32, up: u32) -> usize {
     let cluster = Cluster::in_memory(1);
     let nodes = cluster.numbered(5).await;

@@ -154,7 +154,8 @@ async fn only_a_changed_list_causes_a_join() {
     assert_eq!(node.member_count(), 3);
 }
 
-/// Starts `n3` with `n0` and the stored peers as its seeds. It has a new address, so that no reconnect finds it.
+/// Starts `n3` with `n0` and the stored peers as its seeds. It has a new address, so that no
+/// reconnect finds it.
 async fn restart_with_file(cluster: &Cluster, path: &Path) -> TestNode {
     let add_seeds = |config: &mut Config| {
         config.name = "n3".into();

@@ -29,8 +29,8 @@ fn run(case: &Case) -> Outcome {
     }
 }
 
-/// Compares the fields, or only the errors if the bytes are invalid. Go then returns the fields before the error, but
-/// does not use them.
+/// Compares the fields, or only the errors if the bytes are invalid. Go then returns the fields
+/// before the error, but does not use them.
 fn run_as<'a, B: Described<'a>>(case: &Case, bytes: &'a [u8]) -> Outcome {
     let theirs = case.expect["error"].as_str().ok_or("expect.error is not a string")?;
     Ok(match B::read(&mut Reader::new(bytes)) {

@@ -15,7 +15,8 @@ pub(super) trait Described<'a>: Body<'a> + Default + Clone + PartialEq + Debug {
     /// Sets one field.
     fn set(&mut self, key: &str, value: &Value) -> Result<(), String>;
 
-    /// Returns all fields. A byte array is in hexadecimal, and has a second field that states whether it is nil.
+    /// Returns all fields. A byte array is in hexadecimal, and has a second field that states
+    /// whether it is nil.
     fn show(&self) -> Map<String, Value>;
 
     /// Replaces empty byte arrays by nil.
@@ -159,8 +160,8 @@ fn text_of(value: &Value) -> Result<&str, String> {
     value.as_str().ok_or_else(|| format!("{value} is not a string"))
 }
 
-/// The kinds of fields. Each has functions to read an input, to show the value, to replace an empty array by nil, and
-/// to find values that this library rejects.
+/// The kinds of fields. Each has functions to read an input, to show the value, to replace an empty
+/// array by nil, and to find values that this library rejects.
 macro_rules! kinds {
     ($( $kind:ident: $given:ident, $shown:ident, $emptied:ident, $refused:ident; )*) => { $(
         mod $kind {

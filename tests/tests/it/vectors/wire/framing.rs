@@ -63,7 +63,8 @@ fn run_compound(case: &Case) -> Outcome {
     Ok(found)
 }
 
-/// Runs one compound of a list that needs several. The only byte of each user message is its number.
+/// Runs one compound of a list that needs several. The only byte of each user message is its
+/// number.
 fn run_split(case: &Case) -> Outcome {
     if case.text("message_i")? != "08 <i>" {
         return Err("inputs.message_i: unknown messages".to_owned());

@@ -95,8 +95,8 @@ fn run_body<'a, B: Described<'a>>(
     Ok(found)
 }
 
-/// Does the same, and also reads the message from a packet and writes it into one. `kept` returns the fields that a
-/// message of this library has.
+/// Does the same, and also reads the message from a packet and writes it into one. `kept` returns
+/// the fields that a message of this library has.
 fn run_message<'a, B: Described<'a>>(
     case: &Case,
     kind: u8,

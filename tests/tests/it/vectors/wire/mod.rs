@@ -28,7 +28,8 @@ pub(crate) fn runner(case: &Case) -> Option<Runner> {
     runners.into_iter().flatten().next()
 }
 
-/// Returns whether only the captured bytes determine the values of the messages. Then other values are valid, too.
+/// Returns whether only the captured bytes determine the values of the messages. Then other values
+/// are valid, too.
 pub(crate) fn has_free_values(case: &Case) -> bool {
     let has = |field: &str| case.inputs.contains_key(field);
     let described = has("payload") || has("nodes");
@@ -93,7 +94,8 @@ fn with_label(label: &Label, rest: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Returns the parts of a packet as this library writes them. A part that it cannot read is an error.
+/// Returns the parts of a packet as this library writes them. A part that it cannot read is an
+/// error.
 fn parts_of(packet: &[u8]) -> Result<Vec<Result<Vec<u8>, String>>, String> {
     let mut reader = PacketReader::default();
     let read = reader.read(WireFormat::Hashicorp, packet).map_err(|error| error.to_string())?;
@@ -127,18 +129,19 @@ fn packet_of(parts: &[Vec<u8>], checksum: bool, compressed: bool) -> Result<Vec<
 /// The intended differences from Go's bytes. The runners check the bytes that are written instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Departure {
-    /// Go also writes compounds of one part, and empty ones. This library sends a single part without a compound,
-    /// which saves four bytes, and sends no empty packet.
+    /// Go also writes compounds of one part, and empty ones. This library sends a single part
+    /// without a compound, which saves four bytes, and sends no empty packet.
     LonePartIsBare,
     /// Go distinguishes an empty byte array from nil. This library does not, and writes nil.
     EmptyIsNil,
-    /// Go stores the fields of an incomplete source and ignores them. This library does not store them.
+    /// Go stores the fields of an incomplete source and ignores them. This library does not store
+    /// them.
     IncompleteSource,
-    /// Go accepts names that are empty, too long or not UTF-8, and addresses that no node can have. This library
-    /// rejects and counts them.
+    /// Go accepts names that are empty, too long or not UTF-8, and addresses that no node can have.
+    /// This library rejects and counts them.
     RefusedField,
-    /// Errors have other texts. A peer that has not proved a key gets them in plaintext, because it could not read
-    /// encrypted ones.
+    /// Errors have other texts. A peer that has not proved a key gets them in plaintext, because it
+    /// could not read encrypted ones.
     ErrorText,
 }
 

@@ -174,7 +174,8 @@ fn state(case: &Case) -> Result<RemoteState, String> {
     })
 }
 
-/// Sets the protocol version to 1. Only nodes with this version pad sealed messages, and they announce it.
+/// Sets the protocol version to 1. Only nodes with this version pad sealed messages, and they
+/// announce it.
 fn speaks_first_protocol(record: &mut RemoteRecord) {
     if let [min, max, _, rest @ ..] = record.node.versions.as_bytes() {
         record.node.versions = Versions::from_bytes(&[&[*min, *max, 1], rest].concat());
