@@ -24,7 +24,7 @@ use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
 use memberlist::{Config, Event, Memberlist, NodeState, Subscription, Transport};
 use tokio::time::{Instant, sleep, timeout};
 
-// ---- the application -----------------------------------------------------------------------------
+// ---- the application ----------------------------------------------------------------------------
 
 /// Returns the member on duty, from the view of this node. The function is generic, so that it
 /// works with sockets in production and in memory here.
@@ -32,7 +32,7 @@ fn on_duty<T: Transport>(node: &Memberlist<T>) -> Option<String> {
     node.members().first().map(|member| member.id().to_string())
 }
 
-// ---- functions for the tests ---------------------------------------------------------------------
+// ---- functions for the tests --------------------------------------------------------------------
 
 type Node = Memberlist<MemoryTransport>;
 
@@ -97,7 +97,7 @@ fn is_about(event: &Event, name: &str) -> bool {
     matches!(event, Event::Joined(member) | Event::Left(member) if member.id().as_str() == name)
 }
 
-// ---- the tests -----------------------------------------------------------------------------------
+// ---- the tests ----------------------------------------------------------------------------------
 
 async fn another_member_takes_over_when_the_one_on_duty_dies() {
     let network = MemoryNetwork::new(1);

@@ -37,7 +37,7 @@ use tokio::time::{sleep, timeout};
 type Failure = Box<dyn Error + Send + Sync>;
 type Node = Memberlist<StreamTransport>;
 
-// ---- the glue ------------------------------------------------------------------------------------
+// ---- the glue -----------------------------------------------------------------------------------
 
 const PATH: &str = "/gossip";
 const PROTOCOL: &str = "memberlist";
@@ -96,7 +96,7 @@ async fn accept(
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
-// ---- the service ---------------------------------------------------------------------------------
+// ---- the service --------------------------------------------------------------------------------
 
 struct Service {
     node: Node,
@@ -137,7 +137,7 @@ async fn members(State(node): State<Node>) -> String {
     node.members().iter().map(|member| member.name()).collect::<Vec<_>>().join(" ")
 }
 
-// ---- a trial -------------------------------------------------------------------------------------
+// ---- a trial ------------------------------------------------------------------------------------
 
 /// The longest time to wait. It is sufficient on a busy machine.
 const BOUND: Duration = Duration::from_secs(60);

@@ -23,7 +23,7 @@ use turmoil::{Result, Sim};
 
 type Node = Memberlist<StreamTransport>;
 
-// ---- the glue ------------------------------------------------------------------------------------
+// ---- the glue -----------------------------------------------------------------------------------
 
 const PORT: u16 = 7946;
 
@@ -49,7 +49,7 @@ async fn start_node(host: &str, config: Config, seed: u64) -> Result<Node> {
     Ok(Memberlist::start(transport, config).await?)
 }
 
-// ---- the test ------------------------------------------------------------------------------------
+// ---- the test -----------------------------------------------------------------------------------
 
 const HOSTS: [&str; 3] = ["ada", "bob", "eve"];
 /// The longest time of the simulation. It is virtual, so it can be long.
