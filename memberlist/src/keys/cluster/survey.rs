@@ -141,7 +141,7 @@ impl KeyManager<'_> {
         if peer.name.as_ref() == Some(&self.context.own) {
             return Ok(Some(status::own(self.local).await));
         }
-        status::ask(self.transport, &self.context, peer, self.local.keyring.primary()).await
+        status::ask(self.transport, self.context, peer, self.local.keyring.primary()).await
     }
 }
 

@@ -16,10 +16,13 @@ use memberlist_security::{
 use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
+use super::exchange::offer::Offers;
 use super::exchange::{history, requests, status};
+use super::local::LocalKeys;
 use super::state::Origin::Network;
 use super::*;
 use crate::config::Encryption;
+use crate::dyn_transport::DynTransport;
 use crate::layers::{LayerError, Sealing};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;

@@ -25,7 +25,7 @@ scenarios! {
 }
 
 /// Starts a node whose messages go to a queue of this capacity.
-pub(super) async fn node_with_messages(
+pub(crate) async fn node_with_messages(
     cluster: &Cluster,
     name: &str,
     capacity: usize,
@@ -37,7 +37,7 @@ pub(super) async fn node_with_messages(
 }
 
 /// Waits for the next message.
-pub(super) async fn next(messages: &mut Messages) -> UserMessage {
+pub(crate) async fn next(messages: &mut Messages) -> UserMessage {
     within("a message", messages.next()).await.expect("the node still runs")
 }
 
