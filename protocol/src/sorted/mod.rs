@@ -5,7 +5,8 @@
 //! compile all of these copies.
 //!
 //! [`SortedMap`] and [`SortedSet`] have the order of a B-tree, but an insertion or a removal moves
-//! all later entries. So a large collection that changes with each packet or call stays a B-tree.
+//! all later entries. So a large collection that changes with each packet or call stays a B-tree,
+//! and so does one that a peer fills in an order of its choice.
 
 mod map;
 mod set;

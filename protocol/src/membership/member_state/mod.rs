@@ -41,6 +41,7 @@ mod serve;
 mod store;
 mod wants;
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use self::confirm::Confirming;
@@ -57,7 +58,6 @@ use crate::extensions::Capability;
 use crate::member_state::{MemberState, StateBatch, StateError};
 use crate::node::NodeId;
 use crate::run_id::RunId;
-use crate::sorted::SortedSet;
 use crate::stats::DropReason;
 use crate::wire::Dialect;
 use crate::wire::member_state::{self, Delta, Head};
@@ -185,7 +185,8 @@ impl Membership {
         now: Instant,
         mut note: impl FnMut(Head<'a>, Effect),
     ) {
-        let mut members = SortedSet::new();
+        // A peer chooses the order of these names, so a sorted vector could take quadratic time.
+        let mut members = BTreeSet::new();
         for delta in member_state::read_deltas(bytes, MAX_ENTRIES) {
             let delta = match delta {
                 Ok(delta) => delta,
