@@ -57,4 +57,10 @@ jobs:
       # Tests compare the documents with the code, line by line.
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
-      - run: cargo test --workspace --exclude memberlist-bench --exclude memberlist-simulator --exclude memberlist-search --no-fail-fast
+      - name: All tests, then the slow ones
+        shell: bash
+        run: |
+          tests=(cargo test --workspace --exclude memberlist-{bench,simulator,search} --no-fail-fast)
+          "${tests[@]}" | tee "$RUNNER_TEMP/tests"
+          sed -n 's/^test \(.*\) \.\.\. ignored, slow$/\1/p' "$RUNNER_TEMP/tests" |
+            xargs "${tests[@]}" --tests -- --ignored --exact

@@ -153,7 +153,7 @@ fn search(args: &ExploreArgs, stop: Stop) -> ExitCode {
     let command = |seed| {
         let (next, flags) = (seed + 1, args.flags());
         format!(
-            "cargo run --release -p memberlist-simulator -- explore --seeds {seed}..{next}{flags} --trace"
+            "cargo run --profile bench -p memberlist-simulator -- explore --seeds {seed}..{next}{flags} --trace"
         )
     };
     let holds = search.violations().next().is_none();
