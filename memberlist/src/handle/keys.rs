@@ -10,7 +10,7 @@ use memberlist_security::{Fingerprint, KeyInfo, KeyringError, SecretKey};
 use memberlist_transport::Transport;
 
 use super::{Inner, Memberlist};
-use crate::keys::cluster::{KeyManager, boxed};
+use crate::keys::cluster::KeyManager;
 use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::log::macros::warn;
@@ -136,7 +136,7 @@ impl<T: Transport> Keys<'_, T> {
     ///
     /// Over QUIC without certificates, the check stays on, and the node logs a warning.
     pub fn set_verify_incoming(&self, on: bool) {
-        if !on && self.manager.transport.needs_cluster_keys() {
+        if !on && self.manager.client.transport.needs_cluster_keys() {
             return warn!("`verify_incoming` stays on, because the transport has no certificates");
         }
         self.manager.sealing.verify_incoming.store(on, Ordering::Relaxed);
@@ -188,7 +188,7 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved)
     /// them.
     pub async fn list(&self) -> KeyReport {
-        boxed::list(&self.manager).await
+        self.manager.list().await
     }
 
     /// Replaces all keys by a new one of the same size as the primary key.
@@ -211,7 +211,7 @@ impl<T: Transport> Keys<'_, T> {
     /// same key. If failed members have blocked the rotation, a call on any member continues it.
     /// After [`KeysError::Cancelled`], the next call makes another key.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
-        boxed::rotate(&self.manager).await
+        self.manager.rotate().await
     }
 
     /// Replaces all keys by the given one.
@@ -247,7 +247,7 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::JoinKey`] if `key` is a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
-        boxed::rotate_to(&self.manager, key).await
+        self.manager.rotate_to(key).await
     }
 
     /// Adds a key to the keyring of every live member. The members can then decrypt messages that
@@ -256,7 +256,7 @@ impl<T: Transport> Keys<'_, T> {
     /// A [join key](crate::Encryption::join_keys) is never sent, so the call then only lists the
     /// keys.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
-        boxed::install(&self.manager, key).await
+        self.manager.install(key).await
     }
 
     /// Makes an installed key the primary key of every live member. The members then encrypt with
@@ -278,7 +278,7 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::JoinKey`] for a join key, unless the activation is forced.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
-        boxed::activate(&self.manager, key).await
+        self.manager.activate(key).await
     }
 
     /// Removes a key from the keyring of every live member.
@@ -305,7 +305,7 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::JoinKey`] for a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
-        boxed::remove(&self.manager, key).await
+        self.manager.remove(key).await
     }
 
     /// Lets key changes on all members ignore these absent hosts, and returns the keys of every
@@ -325,6 +325,6 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn give_up(&self, names: &[impl AsRef<str>]) -> Result<KeyReport, KeysError> {
         let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
-        boxed::give_up(&self.manager, &names).await
+        self.manager.give_up(&names).await
     }
 }

@@ -11,7 +11,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::cluster::KeyManager;
-use super::exchange::offer::Offers;
+use super::exchange::KeyClient;
 use super::local::LocalKeys;
 use super::mismatches::Mismatch;
 use super::roster::Roster;
@@ -67,9 +67,9 @@ impl KeyService {
         self.0.as_ref().map(|node| &node.local)
     }
 
-    pub(super) fn offers<'a>(&'a self, transport: &'a dyn DynTransport) -> Option<Offers<'a>> {
+    pub(super) fn client<'a>(&'a self, transport: &'a dyn DynTransport) -> Option<KeyClient<'a>> {
         let node = self.0.as_ref()?;
-        Some(Offers { transport, context: &node.context, keys: &node.local })
+        Some(KeyClient { transport, context: &node.context, keys: &node.local })
     }
 
     pub(crate) fn manager<'a>(
@@ -77,8 +77,7 @@ impl KeyService {
         transport: &'a dyn DynTransport,
         seeds: Weak<dyn Seeds>,
     ) -> Option<KeyManager<'a>> {
-        let node = self.0.as_ref()?;
-        KeyManager::new(seeds, transport, &node.context, &node.local, node.probe_interval)
+        KeyManager::new(seeds, self.client(transport)?, self.0.as_ref()?.probe_interval)
     }
 
     /// Takes the scheduled steps until the future is dropped.
@@ -91,15 +90,14 @@ impl KeyService {
     /// Follows the key files, repairs mismatches and spreads the history, until the future is
     /// dropped.
     pub(crate) async fn maintain(&self, transport: &dyn DynTransport) {
-        let Some(Offers { context, keys, .. }) = self.offers(transport) else { return };
-        let watcher = watch::Watcher { transport, context, keys };
+        let Some(client) = self.client(transport) else { return };
         tokio::join!(
-            watcher.run(),
-            watch::follow_join_keys(keys),
-            keys.announce_join_keys(),
-            repair::run(Offers { transport, context, keys }),
-            keys.mismatches.warn_of_lasting(&context.layers),
-            spread::run(transport, context, keys)
+            client.follow_keyring_file(),
+            watch::follow_join_keys(client.keys),
+            client.keys.announce_join_keys(),
+            repair::run(client),
+            client.keys.mismatches.warn_of_lasting(&client.context.layers),
+            spread::run(client)
         );
     }
 
@@ -124,10 +122,11 @@ impl KeyService {
         });
         Some(Box::pin(async move {
             let _permit = permit;
-            let NodeKeys { local, context, .. } = &*node;
-            let is_sent = handover::send_primary_key(&*transport, context, local, receiver).await;
+            let NodeKeys { local: keys, context, .. } = &*node;
+            let client = KeyClient { transport: &*transport, context, keys };
+            let is_sent = handover::send_primary_key(client, receiver).await;
             if is_sent && state == Some(NodeState::Dead) {
-                local.roster.commands.check_seeds(vec![peer]).await;
+                keys.roster.commands.check_seeds(vec![peer]).await;
             }
         }))
     }

@@ -13,15 +13,14 @@
 
 use memberlist_protocol::{Member, Peer, Shown};
 
-use super::exchange::history;
+use super::exchange::{KeyClient, history};
 use super::local::LocalKeys;
 use super::state::summary::Summary;
-use crate::dyn_transport::DynTransport;
 use crate::log::macros::debug;
-use crate::stream::context::StreamContext;
 
 /// Starts exchanges until the future is dropped.
-pub(super) async fn run(transport: &dyn DynTransport, context: &StreamContext, keys: &LocalKeys) {
+pub(super) async fn run(client: KeyClient<'_>) {
+    let KeyClient { context, keys, .. } = client;
     let mut has_unknown = false;
     loop {
         let peer = match keys.plan.next().await {
@@ -45,7 +44,7 @@ pub(super) async fn run(transport: &dyn DynTransport, context: &StreamContext, k
             let unknown = keys.absent_members(&[]).await.unknown;
             has_unknown = !unknown.is_empty();
             let own = Summary { unknown, ..keys.state().summary() };
-            history::ask(transport, context, keys, &peer, None, own).await
+            history::ask(client, &peer, None, own).await
         };
         if let Err(failure) = Box::pin(exchange).await {
             debug!(peer = %Shown(&peer), failure = %Shown(failure), "could not exchange the history of the keys");

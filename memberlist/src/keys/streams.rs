@@ -7,7 +7,7 @@ use memberlist_protocol::{ExchangeError, Peer};
 use memberlist_security::Fingerprint;
 
 use super::KeyService;
-use super::exchange::{history, offer, reject_plaintext, requests, status};
+use super::exchange::{history, offer, requests, status};
 use super::handover::peer_with_other_key;
 use super::repair::prepare_retry;
 use crate::command::{Command, PeerWithOtherKey};
@@ -15,6 +15,8 @@ use crate::dyn_transport::DynTransport;
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::refused::is_wrong_key;
+
+const ENCRYPTED_ONLY: &str = "key requests are accepted over encrypted streams only";
 
 /// The sender of a push/pull that takes no offers, as in releases up to 0.1.4. It gets the primary
 /// key on other streams, after this node's state.
@@ -37,21 +39,21 @@ impl KeyService {
         topic: u16,
         body: &[u8],
     ) -> Result<(), ChannelError> {
+        let Some((client, key)) = self.client(transport).zip(channel.opened_with()) else {
+            return channel.send_error(ENCRYPTED_ONLY).await;
+        };
         match topic {
-            topics::KEYS => requests::serve(channel, self.local(), peer, body).await,
-            topics::KEY_STATUS => status::serve(channel, self.local(), peer, body).await,
-            topics::KEY_HISTORY => history::serve(channel, self.local(), body).await,
-            _ => match self.offers(transport) {
-                Some(offers) => offers.serve(channel, body, false).await,
-                None => reject_plaintext(channel).await,
-            },
+            topics::KEYS => requests::serve(channel, client.keys, peer, body).await,
+            topics::KEY_STATUS => status::serve(channel, client.keys, key, peer, body).await,
+            topics::KEY_HISTORY => history::serve(channel, client.keys, key, body).await,
+            _ => client.take_offer(channel, body, false).await,
         }
     }
 
     /// Sends the keys that a seed may lack, before a join.
     pub(crate) async fn prepare_join(&self, transport: &dyn DynTransport, seed: &Peer) {
-        if let Some(offers) = self.offers(transport) {
-            Box::pin(offers.send_pending_keys(seed)).await;
+        if let Some(client) = self.client(transport) {
+            Box::pin(client.send_pending_keys(seed)).await;
         }
     }
 
@@ -63,8 +65,8 @@ impl KeyService {
         seed: &Peer,
         error: &ExchangeError,
     ) -> bool {
-        let Some(offers) = self.offers(transport) else { return false };
-        is_wrong_key(error) && prepare_retry(&offers, seed).await
+        let Some(client) = self.client(transport) else { return false };
+        is_wrong_key(error) && prepare_retry(client, seed).await
     }
 
     /// Returns whether a rejected stream for calls should be opened once more.
@@ -77,8 +79,8 @@ impl KeyService {
         peer: &Peer,
         error: &ExchangeError,
     ) -> bool {
-        let Some(offers) = self.offers(transport) else { return false };
-        let keys = offers.keys;
+        let Some(client) = self.client(transport) else { return false };
+        let keys = client.keys;
         let has_join_key = !keys.state().join_keys().is_empty();
         // A lasting mismatch, as with an excluded host, fails at once.
         let may_be_repaired = has_join_key && !keys.mismatches.lasting().contains(&peer.addr);
@@ -91,7 +93,7 @@ impl KeyService {
             // A shutdown ends the comparison, which would otherwise warn of the closed transport.
             () = keys.roster.commands.until_shutdown() => {}
             // The result does not matter, since another member may have sent the key meanwhile.
-            _ = prepare_retry(&offers, peer) => {}
+            _ = prepare_retry(client, peer) => {}
         }
         true
     }
@@ -104,8 +106,8 @@ impl KeyService {
         own: MessageFrames,
         join: bool,
     ) -> Result<StreamItem, ChannelError> {
-        let Some(offers) = self.offers(transport) else { return channel.call(own).await };
-        match offers.call(channel, own, join).await? {
+        let Some(client) = self.client(transport) else { return channel.call(own).await };
+        match client.call(channel, own, join).await? {
             StreamItem::Error(text) => Err(ChannelError::Refused(text)),
             answer => Ok(answer),
         }

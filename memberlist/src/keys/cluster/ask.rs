@@ -72,10 +72,9 @@ impl KeyManager<'_> {
     /// decrypt the messages of all others until then.
     pub(super) fn ask(&self, requests: Requests) -> BoxFuture<'_, KeyReport> {
         Box::pin(async move {
-            let context = self.context;
             let requests = &requests;
             let ask_one = |name: NodeId, peer: Peer| async move {
-                requests::ask(self.transport, context, &peer, None, &requests[&name]).await
+                requests::ask(self.client, &peer, None, &requests[&name]).await
             };
             let members = Vec::from_iter(requests.keys().cloned());
             let live = self.live();
@@ -85,10 +84,11 @@ impl KeyManager<'_> {
                 answers.insert(name, KeyAnswer { addr: peer.addr, result, run });
             }
 
-            if let Some(request) = requests.get(&context.own) {
+            if let Some(request) = requests.get(&self.local.roster.own) {
                 let result = self.local.apply(request, Origin::Network).await;
-                let addr = self.transport.advertise_addr();
-                answers.insert(context.own.clone(), KeyAnswer { addr, result, run: None });
+                let addr = self.client.transport.advertise_addr();
+                answers
+                    .insert(self.local.roster.own.clone(), KeyAnswer { addr, result, run: None });
             }
             KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
         })
@@ -129,15 +129,14 @@ impl KeyManager<'_> {
         extend: &'a (dyn Fn(&mut Summary) + Sync),
     ) -> BoxFuture<'a, SortedMap<NodeId, Summary>> {
         Box::pin(async move {
-            let context = self.context;
             let exchange = |_, peer: Peer| {
                 let mut own = self.local.state().summary();
                 extend(&mut own);
-                async move { history::ask(self.transport, context, self.local, &peer, None, own).await }
+                async move { history::ask(self.client, &peer, None, own).await }
             };
             let answers = self.ask_others(members, exchange).await.into_iter();
             let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
-            others.chain([(context.own.clone(), self.local.state().summary())]).collect()
+            others.chain([(self.local.roster.own.clone(), self.local.state().summary())]).collect()
         })
     }
 
@@ -148,7 +147,7 @@ impl KeyManager<'_> {
         members: &[NodeId],
         request: impl Fn(NodeId, Peer) -> F,
     ) -> SortedMap<NodeId, (Peer, Result<R, KeyFailure>)> {
-        let others = members.iter().filter(|name| **name != self.context.own);
+        let others = members.iter().filter(|name| **name != self.local.roster.own);
         let with_run =
             |name: &NodeId| Some((name.clone(), self.local.roster.hub.member(name)?.run_id()));
         let members: Vec<_> = others.filter_map(with_run).collect();

@@ -1,17 +1,19 @@
 //! The part of [`Keys`](crate::Keys) without a type parameter, and its single steps.
+//!
+//! The steps are boxed futures, so that an application does not compile them.
 
 use std::sync::Weak;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use memberlist_protocol::sorted::{SortedMap, sort_by};
 use memberlist_protocol::{NodeState, keys};
 use memberlist_security::{Fingerprint, SecretKey};
 
-use crate::dyn_transport::DynTransport;
+use crate::keys::exchange::KeyClient;
 use crate::keys::local::LocalKeys;
 use crate::keys::{KeyAnswer, KeyReport, KeyRequest, KeysError, Seeds};
 use crate::layers::SealingKeys;
-use crate::stream::context::StreamContext;
 
 /// The maximum number of times that the keys are listed until two lists in a row agree.
 const MAX_LISTS: usize = 4;
@@ -22,8 +24,7 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct KeyManager<'m> {
     /// A rotation on a schedule must not keep its node alive.
     pub(super) seeds: Weak<dyn Seeds>,
-    pub(crate) transport: &'m dyn DynTransport,
-    pub(super) context: &'m StreamContext,
+    pub(crate) client: KeyClient<'m>,
     pub(crate) local: &'m LocalKeys,
     pub(crate) sealing: &'m SealingKeys,
     /// The time in which messages arrive: the probe interval.
@@ -37,18 +38,15 @@ pub(crate) struct KeyManager<'m> {
 impl<'m> KeyManager<'m> {
     pub(crate) fn new(
         seeds: Weak<dyn Seeds>,
-        transport: &'m dyn DynTransport,
-        context: &'m StreamContext,
-        local: &'m LocalKeys,
+        client: KeyClient<'m>,
         probe_interval: Duration,
     ) -> Option<Self> {
-        let sealing = context.layers.sealing.keys()?;
+        let sealing = client.context.layers.sealing.keys()?;
         let pause = if probe_interval.is_zero() { DEFAULT_PAUSE } else { probe_interval };
         Some(Self {
             seeds,
-            transport,
-            context,
-            local,
+            client,
+            local: client.keys,
             sealing,
             pause,
             forced: false,
@@ -73,22 +71,26 @@ impl<'m> KeyManager<'m> {
     }
 
     /// Implements [`Keys::install`](crate::Keys::install).
-    pub(super) async fn install(&self, key: SecretKey) -> KeyReport {
-        if self.reject_join_key(key.fingerprint()).is_err() {
-            return self.list().await;
-        }
-        self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
+    pub(crate) fn install(&self, key: SecretKey) -> BoxFuture<'_, KeyReport> {
+        Box::pin(async move {
+            if self.reject_join_key(key.fingerprint()).is_err() {
+                return self.list().await;
+            }
+            self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
+        })
     }
 
     /// Implements [`Keys::activate`](crate::Keys::activate).
-    pub(super) async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
-        self.check_present()?;
-        if self.forced {
-            return Ok(self.without_waiting().force_activation(key).await);
-        }
-        self.reject_join_key(key)?;
-        let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
-        self.ask_listed(keys::activate(&key.to_bytes(), &report.table())).await
+    pub(crate) fn activate(&self, key: Fingerprint) -> BoxFuture<'_, Result<KeyReport, KeysError>> {
+        Box::pin(async move {
+            self.check_present()?;
+            if self.forced {
+                return Ok(self.without_waiting().force_activation(key).await);
+            }
+            self.reject_join_key(key)?;
+            let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
+            self.ask_listed(keys::activate(&key.to_bytes(), &report.table())).await
+        })
     }
 
     async fn force_activation(&self, key: Fingerprint) -> KeyReport {
@@ -109,40 +111,44 @@ impl<'m> KeyManager<'m> {
     }
 
     /// Implements [`Keys::remove`](crate::Keys::remove).
-    pub(super) async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
-        self.check_present()?;
-        self.reject_join_key(key)?;
-        if self.forced {
-            let keys = self.without_waiting();
-            let report = keys.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
-            return Ok(keys.surveyed(report).await);
-        }
+    pub(crate) fn remove(&self, key: Fingerprint) -> BoxFuture<'_, Result<KeyReport, KeysError>> {
+        Box::pin(async move {
+            self.check_present()?;
+            self.reject_join_key(key)?;
+            if self.forced {
+                let keys = self.without_waiting();
+                let report = keys.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
+                return Ok(keys.surveyed(report).await);
+            }
 
-        // These checks come before the first change, so a rejected call leaves the key usable.
-        let report = self.list_saved().await;
-        let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
-        // If no live member has the key, its removal takes nothing from an absent host.
-        let is_held = report.keys().contains_key(&key);
-        if is_held {
-            // Only the error matters here. A new member is in the next list.
-            self.may_remove(key, &report).await?;
-        }
+            // These checks come before the first change, so a rejected call leaves the key usable.
+            let report = self.list_saved().await;
+            let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
+            // If no live member has the key, its removal takes nothing from an absent host.
+            let is_held = report.keys().contains_key(&key);
+            if is_held {
+                // Only the error matters here. A new member is in the next list.
+                self.may_remove(key, &report).await?;
+            }
 
-        // No member can activate a retired key between the next list and the removal.
-        let retired = |answer: &KeyAnswer| !answer.may_activate(&key);
-        self.ask_all(&KeyRequest::Retire(key.to_bytes())).await.check("remove", key, retired)?;
-        let report = self.agreed("remove", &key, retired).await?;
+            // No member can activate a retired key between the next list and the removal.
+            let retired = |answer: &KeyAnswer| !answer.may_activate(&key);
+            self.ask_all(&KeyRequest::Retire(key.to_bytes()))
+                .await
+                .check("remove", key, retired)?;
+            let report = self.agreed("remove", &key, retired).await?;
 
-        // A member may have failed or joined during the retirement.
-        if is_held && !self.may_remove(key, &report).await? {
-            return Err(KeysError::Unsettled);
-        }
+            // A member may have failed or joined during the retirement.
+            if is_held && !self.may_remove(key, &report).await? {
+                return Err(KeysError::Unsettled);
+            }
 
-        // The list has no revision for a member that has joined or restarted since.
-        let requests =
-            self.unless_restarted(keys::remove(&key.to_bytes(), &report.table()), &report);
-        let removed = self.ask_each(requests, &KeyRequest::Remove(key.to_bytes(), None)).await;
-        Ok(self.surveyed(removed).await)
+            // The list has no revision for a member that has joined or restarted since.
+            let requests =
+                self.unless_restarted(keys::remove(&key.to_bytes(), &report.table()), &report);
+            let removed = self.ask_each(requests, &KeyRequest::Remove(key.to_bytes(), None)).await;
+            Ok(self.surveyed(removed).await)
+        })
     }
 
     /// Lists the keys until two lists in a row agree about this key. The agreement proves that the
@@ -177,7 +183,7 @@ impl<'m> KeyManager<'m> {
     /// Fails if this node has left the cluster. Such a node receives no updates, so its list of
     /// members is outdated.
     pub(super) fn check_present(&self) -> Result<(), KeysError> {
-        let own = self.local.roster.hub.member(self.context.own.as_str());
+        let own = self.local.roster.hub.member(self.local.roster.own.as_str());
         if own.is_some_and(|own| own.state == NodeState::Left) {
             return Err(KeysError::Left);
         }

@@ -2,7 +2,6 @@
 //! hosts.
 
 mod ask;
-pub(crate) mod boxed;
 mod joiners;
 mod manager;
 mod needs;

@@ -80,51 +80,56 @@ impl Needs {
 
 impl KeyManager<'_> {
     /// Implements [`Keys::give_up`](crate::Keys::give_up).
-    pub(super) async fn give_up(&self, names: &[&str]) -> Result<KeyReport, KeysError> {
-        self.check_present()?;
-        let mut report = self.list_saved().await;
-        let statuses = self.survey(&mut report).await;
-        let needs = self.needs(&report, &statuses).await;
+    pub(crate) fn give_up<'a>(
+        &'a self,
+        names: &'a [&str],
+    ) -> BoxFuture<'a, Result<KeyReport, KeysError>> {
+        Box::pin(async move {
+            self.check_present()?;
+            let mut report = self.list_saved().await;
+            let statuses = self.survey(&mut report).await;
+            let needs = self.needs(&report, &statuses).await;
 
-        let mut members = SortedSet::new();
-        let mut seeds = Vec::new();
-        for &name in names {
-            let member = report.failed.iter().find(|failed| failed.as_str() == name);
-            let seed = needs.seeds.iter().find(|seed| seed.is_named(name));
-            if member.is_none() && seed.is_none() {
-                return Err(KeysError::NotFailed(name.to_owned()));
-            }
+            let mut members = SortedSet::new();
+            let mut seeds = Vec::new();
+            for &name in names {
+                let member = report.failed.iter().find(|failed| failed.as_str() == name);
+                let seed = needs.seeds.iter().find(|seed| seed.is_named(name));
+                if member.is_none() && seed.is_none() {
+                    return Err(KeysError::NotFailed(name.to_owned()));
+                }
 
-            if let Some(member) = member {
-                members.insert(member.clone());
-            }
-            if let Some(seed) = seed {
-                members.extend(seed.members.iter().cloned());
-                // The history stores a retired seed as a name, and an address always fits into one.
-                if let Ok(label) = NodeId::new(&seed.label) {
-                    seeds.push(label);
+                if let Some(member) = member {
+                    members.insert(member.clone());
+                }
+                if let Some(seed) = seed {
+                    members.extend(seed.members.iter().cloned());
+                    // The history stores a retired seed as a name, and an address always fits into one.
+                    if let Ok(label) = NodeId::new(&seed.label) {
+                        seeds.push(label);
+                    }
                 }
             }
-        }
 
-        self.local.state().retire_seeds(&seeds);
-        self.local.save().await;
+            self.local.state().retire_seeds(&seeds);
+            self.local.save().await;
 
-        // A rotation may run on any member, so all of them get the records.
-        let answered = report.members_where(has_answered);
-        let members = Vec::from_iter(members);
-        // Without members, the loop below sends nothing, but the retired seeds must still spread.
-        if members.is_empty() {
-            self.exchange_histories(&answered).await;
-        }
-        // One summary has room for `MAX_NAMES` members.
-        for gone in members.chunks(MAX_NAMES) {
-            let extend = |own: &mut Summary| own.gone = gone.to_vec();
-            self.exchange_extended_histories(&answered, &extend).await;
-            self.local.absent_members(gone).await;
-            self.local.note_given_up(gone).await;
-        }
-        Ok(self.surveyed(report).await)
+            // A rotation may run on any member, so all of them get the records.
+            let answered = report.members_where(has_answered);
+            let members = Vec::from_iter(members);
+            // Without members, the loop below sends nothing, but the retired seeds must still spread.
+            if members.is_empty() {
+                self.exchange_histories(&answered).await;
+            }
+            // One summary has room for `MAX_NAMES` members.
+            for gone in members.chunks(MAX_NAMES) {
+                let extend = |own: &mut Summary| own.gone = gone.to_vec();
+                self.exchange_extended_histories(&answered, &extend).await;
+                self.local.absent_members(gone).await;
+                self.local.note_given_up(gone).await;
+            }
+            Ok(self.surveyed(report).await)
+        })
     }
 
     /// Checks that the removal of a key locks out no absent host.
@@ -226,7 +231,7 @@ impl KeyManager<'_> {
             let extend = |own: &mut Summary| own.asks_for_absent = true;
             let mut summaries = self.exchange_extended_histories(&answered, &extend).await;
             let own = self.local.absent_members(&[]).await;
-            summaries.get_or_insert(self.context.own.clone(), Summary::default()).absent =
+            summaries.get_or_insert(self.local.roster.own.clone(), Summary::default()).absent =
                 own.needs;
 
             let mut records: Vec<_> = summaries.values().flat_map(|it| &it.absent).collect();

@@ -23,66 +23,70 @@ const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 
 impl KeyManager<'_> {
     /// Implements [`Keys::rotate`](crate::Keys::rotate).
-    pub(super) async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
-        // Only a node with several keys can resume a rotation, and it may have missed that a member
-        // was given up.
-        if self.local.state().traffic_keys().len() > 1 {
-            self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
-        }
+    pub(crate) fn rotate(&self) -> BoxFuture<'_, Result<(Fingerprint, KeyReport), KeysError>> {
+        Box::pin(async move {
+            // Only a node with several keys can resume a rotation, and it may have missed that a member
+            // was given up.
+            if self.local.state().traffic_keys().len() > 1 {
+                self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
+            }
 
-        let key = self.local.state().rotation_key(self.forced)?;
-        let name = key.fingerprint();
-        let is_resumed = self.local.keyring.contains(&name);
-        let mut report = self.rotate_to(key).await?;
-        report.resumed = is_resumed;
-        self.local.state().finish_rotation(name);
-        Ok((name, report))
+            let key = self.local.state().rotation_key(self.forced)?;
+            let name = key.fingerprint();
+            let is_resumed = self.local.keyring.contains(&name);
+            let mut report = self.rotate_to(key).await?;
+            report.resumed = is_resumed;
+            self.local.state().finish_rotation(name);
+            Ok((name, report))
+        })
     }
 
     /// Implements [`Keys::rotate_to`](crate::Keys::rotate_to).
-    pub(super) async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
-        let name = key.fingerprint();
-        self.reject_join_key(name)?;
-        // A retry would bring the excluded host back.
-        if self.local.state().is_cancelled(&name) {
-            return Err(KeysError::Cancelled);
-        }
+    pub(crate) fn rotate_to(&self, key: SecretKey) -> BoxFuture<'_, Result<KeyReport, KeysError>> {
+        Box::pin(async move {
+            let name = key.fingerprint();
+            self.reject_join_key(name)?;
+            // A retry would bring the excluded host back.
+            if self.local.state().is_cancelled(&name) {
+                return Err(KeysError::Cancelled);
+            }
 
-        let primary = self.local.keyring.primary();
-        // The new key would travel under the removed one, and reach only other nodes that are
-        // locked out. A rotation to the removed key itself is allowed, since it installs that key
-        // again.
-        if name != primary && self.local.state().is_removed(&primary) {
-            let file = self.local.store.as_ref().map(|store| store.path.clone());
-            return Err(KeysError::StaleKeyring { key: primary, file });
-        }
+            let primary = self.local.keyring.primary();
+            // The new key would travel under the removed one, and reach only other nodes that are
+            // locked out. A rotation to the removed key itself is allowed, since it installs that key
+            // again.
+            if name != primary && self.local.state().is_removed(&primary) {
+                let file = self.local.store.as_ref().map(|store| store.path.clone());
+                return Err(KeysError::StaleKeyring { key: primary, file });
+            }
 
-        let removes = |_: &Fingerprint| self.grace.is_zero();
-        let steps = pin!(self.take_steps(key, None, &removes));
-        let Some(ended) = self.until_exclusion(steps).await else {
-            self.local.state().note_cancelled(name);
-            return Err(KeysError::Cancelled);
-        };
-        if ended == Err(KeysError::Unsettled) {
-            // If both callers repeat their rotations at once, these must not block each other
-            // again. So each caller waits for a random part of the delay.
-            tokio::time::sleep(self.local.plan.part_of(self.pause)).await;
-        }
+            let removes = |_: &Fingerprint| self.grace.is_zero();
+            let steps = pin!(self.take_steps(key, None, &removes));
+            let Some(ended) = self.until_exclusion(steps).await else {
+                self.local.state().note_cancelled(name);
+                return Err(KeysError::Cancelled);
+            };
+            if ended == Err(KeysError::Unsettled) {
+                // If both callers repeat their rotations at once, these must not block each other
+                // again. So each caller waits for a random part of the delay.
+                tokio::time::sleep(self.local.plan.part_of(self.pause)).await;
+            }
 
-        let mut report = ended?;
-        report.resumed = name == primary;
-        if !self.grace.is_zero() {
-            self.begin_grace(&report, name, self.grace).await;
-        }
+            let mut report = ended?;
+            report.resumed = name == primary;
+            if !self.grace.is_zero() {
+                self.begin_grace(&report, name, self.grace).await;
+            }
 
-        self.survey(&mut report).await;
-        // A failed member can still return with an old key in its grace period, or with a join key.
-        if self.grace.is_zero() && !report.has_common_join_key {
-            warn_of_lockouts(&report);
-        }
-        warn_of_unsaved(&report);
-        warn_of_given_up(&report);
-        Ok(report)
+            self.survey(&mut report).await;
+            // A failed member can still return with an old key in its grace period, or with a join key.
+            if self.grace.is_zero() && !report.has_common_join_key {
+                warn_of_lockouts(&report);
+            }
+            warn_of_unsaved(&report);
+            warn_of_given_up(&report);
+            Ok(report)
+        })
     }
 
     /// Runs the steps of a rotation. Returns `None` if the exclusion of a host reaches this node

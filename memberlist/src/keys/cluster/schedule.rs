@@ -142,7 +142,7 @@ impl KeyManager<'_> {
     /// round asks twice as many members. So all nodes together send at most two requests for each
     /// member.
     async fn leaves_step_to_others(&self) -> bool {
-        let own = &self.context.own;
+        let own = &self.local.roster.own;
         // A member without a schedule may wait for a removal for long, and makes no new key.
         let needs_schedule = self.local.state().scheduled_in() == Some(Duration::ZERO);
         let takes_step = |it: &Summary| it.is_due && !(it.is_unscheduled && needs_schedule);

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
-use memberlist_protocol::keys::status::Status;
 use memberlist_protocol::sorted::{SortedMap, SortedSet, collect_btree};
 use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_security::Fingerprint;
@@ -14,17 +13,16 @@ use crate::keys::exchange::status;
 use crate::keys::state::summary::Summary;
 use crate::keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport};
 
-pub(super) type Statuses = SortedMap<NodeId, Result<Option<Status>, KeyFailure>>;
+pub(super) type Statuses = SortedMap<NodeId, status::Answer>;
 
 impl KeyManager<'_> {
     /// Adds the failed members and the unsaved keyrings to a report. Returns the status of each
     /// member that has answered.
     pub(super) fn survey<'a>(&'a self, report: &'a mut KeyReport) -> BoxFuture<'a, Statuses> {
         Box::pin(async move {
-            let context = self.context;
             let asked = report.members_where(has_answered);
             let mut statuses = self.statuses_of(&asked).await;
-            statuses.insert(context.own.clone(), Ok(Some(status::own(self.local).await)));
+            statuses.insert(self.local.roster.own.clone(), Ok(Some(status::own(self.local).await)));
 
             let known = || statuses.values().flatten().flatten();
             report.unsaved = known()
@@ -111,8 +109,8 @@ impl KeyManager<'_> {
     }
 
     /// Implements [`Keys::list`](crate::Keys::list).
-    pub(super) async fn list(&self) -> KeyReport {
-        self.without_waiting().list_in_detail().await
+    pub(crate) fn list(&self) -> BoxFuture<'_, KeyReport> {
+        Box::pin(async move { self.without_waiting().list_in_detail().await })
     }
 
     async fn list_in_detail(&self) -> KeyReport {
@@ -137,11 +135,11 @@ impl KeyManager<'_> {
         report
     }
 
-    pub(super) async fn status_of(&self, peer: &Peer) -> Result<Option<Status>, KeyFailure> {
-        if peer.name.as_ref() == Some(&self.context.own) {
+    pub(super) async fn status_of(&self, peer: &Peer) -> status::Answer {
+        if peer.name.as_ref() == Some(&self.local.roster.own) {
             return Ok(Some(status::own(self.local).await));
         }
-        status::ask(self.transport, self.context, peer, self.local.keyring.primary()).await
+        status::ask(self.client, peer).await
     }
 }
 

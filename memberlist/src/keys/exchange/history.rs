@@ -2,17 +2,14 @@
 
 use futures_util::future::BoxFuture;
 use memberlist_protocol::Peer;
-use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::topics::KEY_HISTORY;
 use memberlist_security::Fingerprint;
 
-use super::{exchange, is_unknown_topic, reject_plaintext};
-use crate::dyn_transport::DynTransport;
+use super::{KeyClient, exchange, is_unknown_topic};
 use crate::keys::KeyFailure;
 use crate::keys::local::LocalKeys;
 use crate::keys::state::summary::Summary;
 use crate::stream::channel::Channel;
-use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::DONE;
 
@@ -20,17 +17,14 @@ use crate::stream::open::DONE;
 ///
 /// `under` replaces the primary key, as for [`requests::ask`](super::requests::ask).
 pub(crate) fn ask<'a>(
-    transport: &'a dyn DynTransport,
-    context: &'a StreamContext,
-    keys: &'a LocalKeys,
+    client: KeyClient<'a>,
     peer: &'a Peer,
     under: Option<Fingerprint>,
     own: Summary,
 ) -> BoxFuture<'a, Result<Option<Summary>, KeyFailure>> {
     Box::pin(async move {
-        let key = under.unwrap_or_else(|| keys.keyring.primary());
-        let mut channel =
-            context.open_with(transport, peer, Dialect::Native, context.timeout, Some(key)).await?;
+        let key = under.unwrap_or_else(|| client.keys.keyring.primary());
+        let mut channel = client.open(peer, key).await?;
         let theirs = match exchange(&mut channel, peer, KEY_HISTORY, own.to_string().into()).await {
             Ok((DONE, body)) => Summary::parse(&String::from_utf8_lossy(&body)),
             Ok(_) => return Err(KeyFailure::BadAnswer),
@@ -39,22 +33,19 @@ pub(crate) fn ask<'a>(
         };
 
         drop(channel);
-        keys.plan.note_exchange();
-        keys.merge(&theirs, key).await;
+        client.keys.plan.note_exchange();
+        client.keys.merge(&theirs, key).await;
         Ok(Some(theirs))
     })
 }
 
-/// Merges a peer's summary, and answers with this node's.
+/// Merges a peer's summary, which has arrived under `key`, and answers with this node's.
 pub(crate) async fn serve(
     channel: &mut Channel,
-    keys: Option<&LocalKeys>,
+    keys: &LocalKeys,
+    key: Fingerprint,
     body: &[u8],
 ) -> Result<(), ChannelError> {
-    let Some((keys, key)) = keys.zip(channel.opened_with()) else {
-        return reject_plaintext(channel).await;
-    };
-
     let theirs = Summary::parse(&String::from_utf8_lossy(body));
     keys.plan.note_exchange();
     keys.merge(&theirs, key).await;

@@ -2,37 +2,31 @@
 
 use futures_util::future::BoxFuture;
 use memberlist_protocol::keys::{Answering, Asking, KeyResult, TOPIC};
-use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::StreamItem;
 use memberlist_protocol::{ExchangeError, Peer, Shown};
 use memberlist_security::{Fingerprint, SecretKey};
 
-use super::{exchange, reject_plaintext};
-use crate::dyn_transport::DynTransport;
+use super::{KeyClient, exchange};
 use crate::keys::local::LocalKeys;
 use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyFailure, KeyRequest};
 use crate::log::macros::info;
 use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
-use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 
 /// Sends a key request to a member over an encrypted stream.
 ///
 /// `key` is used instead of the primary key, as long as it is in the keyring.
 pub(crate) fn ask<'a>(
-    transport: &'a dyn DynTransport,
-    context: &'a StreamContext,
+    client: KeyClient<'a>,
     peer: &'a Peer,
     key: Option<Fingerprint>,
     request: &'a KeyRequest,
 ) -> BoxFuture<'a, Result<Vec<HeldKey>, KeyFailure>> {
     Box::pin(async move {
-        // Key requests are always encrypted, even if `encrypt_outgoing` is off.
-        let key = key.or_else(|| context.layers.sealing.primary());
-        let mut channel =
-            context.open_with(transport, peer, Dialect::Native, context.timeout, key).await?;
+        let key = key.unwrap_or_else(|| client.keys.keyring.primary());
+        let mut channel = client.open(peer, key).await?;
         ask_over(&mut channel, peer, request).await
     })
 }
@@ -67,17 +61,13 @@ pub(crate) async fn ask_over(
     }
 }
 
-/// Carries out a peer's key request, which must come over an encrypted stream.
+/// Carries out a peer's key request.
 pub(crate) async fn serve(
     channel: &mut Channel,
-    keys: Option<&LocalKeys>,
+    keys: &LocalKeys,
     peer: &Peer,
     body: &[u8],
 ) -> Result<(), ChannelError> {
-    let Some((keys, _)) = keys.zip(channel.opened_with()) else {
-        return reject_plaintext(channel).await;
-    };
-
     // The challenge binds the request to this stream, so a recorded request cannot be replayed.
     let Some(answering) = Answering::new(body, random_nonce()?) else {
         let text = "a key request must begin with a greeting";

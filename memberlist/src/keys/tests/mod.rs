@@ -16,8 +16,7 @@ use memberlist_security::{
 use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-use super::exchange::offer::Offers;
-use super::exchange::{history, requests, status};
+use super::exchange::{KeyClient, history, requests, status};
 use super::local::LocalKeys;
 use super::state::Origin::Network;
 use super::*;
@@ -63,7 +62,7 @@ fn holds(side: &Side, n: u8) -> bool {
 async fn answer(stream: DuplexStream, side: Side) {
     let mut channel = Channel::accepted(Box::new(stream), side.context);
     while let Ok(StreamItem::Request { topic: TOPIC, body }) = channel.receive().await {
-        if requests::serve(&mut channel, Some(&side.keys), &peer("asker"), &body).await.is_err() {
+        if requests::serve(&mut channel, &side.keys, &peer("asker"), &body).await.is_err() {
             return;
         }
     }
@@ -237,8 +236,9 @@ async fn only_an_unknown_topic_shows_an_earlier_release() {
         };
         let asking = async {
             let to = peer("member");
-            let status = status::ask(&near, &context, &to, name(1)).await;
-            let history = history::ask(&near, &context, &keys, &to, None, Default::default()).await;
+            let client = KeyClient { transport: &near, context: &context, keys: &keys };
+            let status = status::ask(client, &to).await;
+            let history = history::ask(client, &to, None, Default::default()).await;
             [status.map(|it| it.is_none()), history.map(|it| it.is_none())]
         };
         let ((), answers) = tokio::join!(rejecting, asking);

@@ -21,18 +21,18 @@ fn unused_transport() -> MemoryTransport {
 
 /// Takes an offer on a stream that this side has opened or accepted.
 async fn take(side: &Side, stream: DuplexStream, opens: bool) -> Taken {
-    let offers =
-        Offers { transport: &unused_transport(), context: &side.context, keys: &side.keys };
+    let client =
+        KeyClient { transport: &unused_transport(), context: &side.context, keys: &side.keys };
     if opens {
         let mut channel =
             Channel::dialled(Box::new(stream), side.context.clone(), Dialect::Native, None);
         let request = MessageFrames::request(KEY_STATUS, "".into());
-        return offers.call(&mut channel, request, true).await.map(drop);
+        return client.call(&mut channel, request, true).await.map(drop);
     }
 
     let mut channel = Channel::accepted(Box::new(stream), side.context.clone());
     let StreamItem::Request { body, .. } = channel.receive_fresh().await? else { unreachable!() };
-    offers.serve(&mut channel, &body, false).await
+    client.take_offer(&mut channel, &body, false).await
 }
 
 /// The other side of [`take`].
@@ -120,8 +120,8 @@ async fn no_offer_is_sent_after_the_removal_of_its_key() {
     let host = side("host", &[2, 1]);
     host.keys.apply(&KeyRequest::Remove(name(1).to_bytes(), None), Network).await.unwrap();
 
-    let offers = Offers { transport: &transport, context: &host.context, keys: &host.keys };
-    let sent = offers.send(&peer("member"), name(1), vec![key(3)]).await;
+    let client = KeyClient { transport: &transport, context: &host.context, keys: &host.keys };
+    let sent = client.offer(&peer("member"), name(1), vec![key(3)]).await;
     assert_eq!(sent, Err(memberlist_protocol::ExchangeError::Cancelled.into()));
 }
 
