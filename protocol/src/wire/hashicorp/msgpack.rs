@@ -361,6 +361,12 @@ impl<'a> Reader<'a> {
     }
 }
 
+#[inline]
+fn write_marked(marker: Marker, bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(marker.to_u8());
+    out.extend_from_slice(bytes);
+}
+
 /// Appends the start of a map.
 pub fn write_map_len(len: usize, out: &mut Vec<u8>) {
     write_len(len, (Marker::FixMap(0), Marker::Map16, Marker::Map32), out);
@@ -374,15 +380,8 @@ pub fn write_array_len(len: usize, out: &mut Vec<u8>) {
 fn write_len(len: usize, (short, medium, long): (Marker, Marker, Marker), out: &mut Vec<u8>) {
     match (u8::try_from(len), u16::try_from(len)) {
         (Ok(len @ 0..=15), _) => out.push(short.to_u8() | len),
-        (_, Ok(len)) => {
-            out.push(medium.to_u8());
-            out.extend_from_slice(&len.to_be_bytes());
-        }
-        _ => {
-            out.push(long.to_u8());
-            let len = u32::try_from(len).unwrap_or(u32::MAX);
-            out.extend_from_slice(&len.to_be_bytes());
-        }
+        (_, Ok(len)) => write_marked(medium, &len.to_be_bytes(), out),
+        _ => write_marked(long, &u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes(), out),
     }
 }
 
@@ -390,10 +389,7 @@ fn write_len(len: usize, (short, medium, long): (Marker, Marker, Marker), out: &
 pub fn write_u64(value: u64, out: &mut Vec<u8>) {
     match u32::try_from(value) {
         Ok(value) => write_unsigned(value, out),
-        Err(_) => {
-            out.push(Marker::U64.to_u8());
-            out.extend_from_slice(&value.to_be_bytes());
-        }
+        Err(_) => write_marked(Marker::U64, &value.to_be_bytes(), out),
     }
 }
 
@@ -403,25 +399,15 @@ pub fn write_i64(value: i64, out: &mut Vec<u8>) {
         (Ok(n @ -32..=-1), ..) => out.push(n as u8),
         (Ok(n @ ..=-33), ..) => out.extend_from_slice(&[Marker::I8.to_u8(), n as u8]),
         (_, Ok(n), ..) => write_signed(n, out),
-        (_, _, Ok(n), _) => {
-            out.push(Marker::I16.to_u8());
-            out.extend_from_slice(&n.to_be_bytes());
-        }
-        (.., Ok(n)) => {
-            out.push(Marker::I32.to_u8());
-            out.extend_from_slice(&n.to_be_bytes());
-        }
-        _ => {
-            out.push(Marker::I64.to_u8());
-            out.extend_from_slice(&value.to_be_bytes());
-        }
+        (_, _, Ok(n), _) => write_marked(Marker::I16, &n.to_be_bytes(), out),
+        (.., Ok(n)) => write_marked(Marker::I32, &n.to_be_bytes(), out),
+        _ => write_marked(Marker::I64, &value.to_be_bytes(), out),
     }
 }
 
 /// Appends a floating-point number.
 pub fn write_f64(value: f64, out: &mut Vec<u8>) {
-    out.push(Marker::F64.to_u8());
-    out.extend_from_slice(&value.to_be_bytes());
+    write_marked(Marker::F64, &value.to_be_bytes(), out);
 }
 
 /// Appends the start of a map with less than 16 fields.
@@ -443,16 +429,13 @@ pub fn write_boolean(value: bool, out: &mut Vec<u8>) {
 pub fn write_raw(bytes: &[u8], out: &mut Vec<u8>) {
     match (u8::try_from(bytes.len()), u16::try_from(bytes.len())) {
         (Ok(len @ 0..=31), _) => out.push(Marker::FixStr(len).to_u8()),
-        (_, Ok(len)) => {
-            out.push(Marker::Str16.to_u8());
-            out.extend_from_slice(&len.to_be_bytes());
-        }
+        (_, Ok(len)) => write_marked(Marker::Str16, &len.to_be_bytes(), out),
         // Content above 4 GiB was rejected earlier.
-        _ => {
-            out.push(Marker::Str32.to_u8());
-            let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            out.extend_from_slice(&len.to_be_bytes());
-        }
+        _ => write_marked(
+            Marker::Str32,
+            &u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(),
+            out,
+        ),
     }
     out.extend_from_slice(bytes);
 }
@@ -462,14 +445,8 @@ pub fn write_unsigned(value: u32, out: &mut Vec<u8>) {
     match (u8::try_from(value), u16::try_from(value)) {
         (Ok(n @ 0..=127), _) => out.push(n),
         (Ok(n), _) => out.extend_from_slice(&[Marker::U8.to_u8(), n]),
-        (_, Ok(n)) => {
-            out.push(Marker::U16.to_u8());
-            out.extend_from_slice(&n.to_be_bytes());
-        }
-        _ => {
-            out.push(Marker::U32.to_u8());
-            out.extend_from_slice(&value.to_be_bytes());
-        }
+        (_, Ok(n)) => write_marked(Marker::U16, &n.to_be_bytes(), out),
+        _ => write_marked(Marker::U32, &value.to_be_bytes(), out),
     }
 }
 
@@ -479,17 +456,8 @@ pub fn write_unsigned(value: u32, out: &mut Vec<u8>) {
 pub fn write_signed(value: u32, out: &mut Vec<u8>) {
     match (i8::try_from(value), i16::try_from(value), i32::try_from(value)) {
         (Ok(n), ..) => out.push(n as u8),
-        (_, Ok(n), _) => {
-            out.push(Marker::I16.to_u8());
-            out.extend_from_slice(&n.to_be_bytes());
-        }
-        (.., Ok(n)) => {
-            out.push(Marker::I32.to_u8());
-            out.extend_from_slice(&n.to_be_bytes());
-        }
-        _ => {
-            out.push(Marker::I64.to_u8());
-            out.extend_from_slice(&i64::from(value).to_be_bytes());
-        }
+        (_, Ok(n), _) => write_marked(Marker::I16, &n.to_be_bytes(), out),
+        (.., Ok(n)) => write_marked(Marker::I32, &n.to_be_bytes(), out),
+        _ => write_marked(Marker::I64, &i64::from(value).to_be_bytes(), out),
     }
 }
