@@ -6,17 +6,11 @@
 
 use std::any::Any;
 use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use memberlist_transport::memory::MemoryProcess;
-use memberlist_transport::{
-    CertificateStatus, ClusterKeys, Destination, EcoString, IdleStream, OpenError, ReadWrite,
-    RecvError, Source, Transport,
-};
+use memberlist_transport::{Destination, IdleStream, OpenError, ReadWrite, RecvError, Source};
+use memberlist_transport::{Transport, forward_methods, with_sync_methods};
 
 /// A stream of any transport.
 pub(crate) type DynStream = Box<dyn DowncastStream>;
@@ -32,10 +26,22 @@ impl<S: ReadWrite + 'static> DowncastStream for S {
     }
 }
 
-/// The methods of [`Transport`] that a node uses.
+macro_rules! declare {
+    ($($signatures:tt)*) => { $($signatures)* };
+}
+
+macro_rules! to_self {
+    ($transport:expr, |$inner:ident| $call:expr) => {{
+        let $inner = $transport;
+        $call
+    }};
+}
+
+/// The methods of [`Transport`], for a trait object.
 ///
 /// `send_packet` is missing, since its box would cost an allocation for each packet. The driver
 /// calls it on the real type.
+#[allow(dead_code, reason = "a node does not need each method")]
 pub(crate) trait DynTransport: Send + Sync + 'static {
     fn open_stream<'a>(
         &'a self,
@@ -56,31 +62,7 @@ pub(crate) trait DynTransport: Send + Sync + 'static {
     fn interfaces_changed(&self) -> BoxFuture<'_, ()>;
     fn close(&self) -> BoxFuture<'_, ()>;
 
-    fn advertise_addr(&self) -> SocketAddr;
-    fn renew_advertise_addr(&self) -> io::Result<SocketAddr>;
-    fn set_reached(&self, is_reached: Option<bool>);
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>>;
-    fn confirm_packet(&self, source: &Source);
-    fn max_packet_bytes(&self, to: &Destination) -> usize;
-    fn assured_packet_bytes(&self) -> usize;
-    fn safe_packet_bytes(&self) -> Option<usize>;
-    fn shows_crashes(&self) -> bool;
-    fn needs_connections(&self) -> bool;
-    fn release_connections(&self, except: &[SocketAddr]);
-    fn rtt(&self, to: &Destination) -> Option<Duration>;
-    fn needs_cluster_keys(&self) -> bool;
-    #[cfg_attr(not(feature = "encryption"), expect(dead_code))]
-    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>);
-    fn own_name(&self) -> Option<EcoString>;
-    fn certificate_status(&self) -> Option<CertificateStatus>;
-    fn set_metrics_labels(&self, labels: &[(String, String)]);
-    #[cfg_attr(not(feature = "metrics"), expect(dead_code))]
-    fn write_metrics(&self);
-    fn memory_process(&self) -> Option<MemoryProcess>;
+    with_sync_methods!(declare);
 }
 
 impl<T: Transport> DynTransport for T {
@@ -130,83 +112,5 @@ impl<T: Transport> DynTransport for T {
         Box::pin(Transport::close(self))
     }
 
-    fn advertise_addr(&self) -> SocketAddr {
-        Transport::advertise_addr(self)
-    }
-
-    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        Transport::renew_advertise_addr(self)
-    }
-
-    fn set_reached(&self, is_reached: Option<bool>) {
-        Transport::set_reached(self, is_reached);
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        Transport::poll_recv_packet(self, cx, buf)
-    }
-
-    fn confirm_packet(&self, source: &Source) {
-        Transport::confirm_packet(self, source);
-    }
-
-    fn max_packet_bytes(&self, to: &Destination) -> usize {
-        Transport::max_packet_bytes(self, to)
-    }
-
-    fn assured_packet_bytes(&self) -> usize {
-        Transport::assured_packet_bytes(self)
-    }
-
-    fn safe_packet_bytes(&self) -> Option<usize> {
-        Transport::safe_packet_bytes(self)
-    }
-
-    fn shows_crashes(&self) -> bool {
-        Transport::shows_crashes(self)
-    }
-
-    fn needs_connections(&self) -> bool {
-        Transport::needs_connections(self)
-    }
-
-    fn release_connections(&self, except: &[SocketAddr]) {
-        Transport::release_connections(self, except);
-    }
-
-    fn rtt(&self, to: &Destination) -> Option<Duration> {
-        Transport::rtt(self, to)
-    }
-
-    fn needs_cluster_keys(&self) -> bool {
-        Transport::needs_cluster_keys(self)
-    }
-
-    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
-        Transport::set_cluster_keys(self, keys);
-    }
-
-    fn own_name(&self) -> Option<EcoString> {
-        Transport::own_name(self)
-    }
-
-    fn certificate_status(&self) -> Option<CertificateStatus> {
-        Transport::certificate_status(self)
-    }
-
-    fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        Transport::set_metrics_labels(self, labels);
-    }
-
-    fn write_metrics(&self) {
-        Transport::write_metrics(self);
-    }
-
-    fn memory_process(&self) -> Option<MemoryProcess> {
-        Transport::memory_process(self)
-    }
+    with_sync_methods!(forward_methods, to_self);
 }

@@ -179,12 +179,34 @@ impl<T: Transport, W: Wrapper<T>> Wrapped<T, W> {
     }
 }
 
+macro_rules! to_inner {
+    ($wrapped:expr, |$inner:ident| $call:expr) => {{
+        let $inner = &$wrapped.inner;
+        $call
+    }};
+}
+
 #[deny(clippy::missing_trait_methods, reason = "a default would hide the inner transport's method")]
 impl<T: Transport, W: Wrapper<T>> Transport for Wrapped<T, W> {
     type Stream = WrappedStream<T::Stream>;
 
-    fn advertise_addr(&self) -> SocketAddr {
-        self.inner.advertise_addr()
+    crate::forward_methods! {
+        to_inner;
+        fn advertise_addr(&self) -> SocketAddr;
+        fn renew_advertise_addr(&self) -> io::Result<SocketAddr>;
+        fn set_reached(&self, is_reached: Option<bool>);
+        fn shows_crashes(&self) -> bool;
+        fn confirm_packet(&self, source: &Source);
+        fn rtt(&self, to: &Destination) -> Option<Duration>;
+        fn streams_need_connections(&self) -> bool;
+        fn is_encrypted(&self) -> bool;
+        fn needs_cluster_keys(&self) -> bool;
+        fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>);
+        fn own_name(&self) -> Option<EcoString>;
+        fn certificate_status(&self) -> Option<CertificateStatus>;
+        fn set_metrics_labels(&self, labels: &[(String, String)]);
+        fn write_metrics(&self);
+        fn memory_process(&self) -> Option<MemoryProcess>;
     }
 
     fn send_packet(
@@ -227,14 +249,6 @@ impl<T: Transport, W: Wrapper<T>> Transport for Wrapped<T, W> {
         self.wrapper.close(&self.inner)
     }
 
-    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        self.inner.renew_advertise_addr()
-    }
-
-    fn set_reached(&self, is_reached: Option<bool>) {
-        self.inner.set_reached(is_reached);
-    }
-
     fn interfaces_changed(&self) -> impl Future<Output = ()> + Send {
         self.inner.interfaces_changed()
     }
@@ -245,10 +259,6 @@ impl<T: Transport, W: Wrapper<T>> Transport for Wrapped<T, W> {
 
     fn safe_packet_bytes(&self) -> Option<usize> {
         self.wrapper.safe_packet_bytes(&self.inner)
-    }
-
-    fn shows_crashes(&self) -> bool {
-        self.inner.shows_crashes()
     }
 
     async fn make_idle(
@@ -274,52 +284,7 @@ impl<T: Transport, W: Wrapper<T>> Transport for Wrapped<T, W> {
         self.wrapper.needs_connections(&self.inner)
     }
 
-    fn confirm_packet(&self, source: &Source) {
-        self.inner.confirm_packet(source);
-    }
-
     fn release_connections(&self, except: &[SocketAddr]) {
         self.wrapper.release_connections(&self.inner, except);
-    }
-
-    fn rtt(&self, to: &Destination) -> Option<Duration> {
-        self.inner.rtt(to)
-    }
-
-    #[allow(deprecated, reason = "programs can still call it")]
-    fn streams_need_connections(&self) -> bool {
-        self.inner.streams_need_connections()
-    }
-
-    fn is_encrypted(&self) -> bool {
-        self.inner.is_encrypted()
-    }
-
-    fn needs_cluster_keys(&self) -> bool {
-        self.inner.needs_cluster_keys()
-    }
-
-    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
-        self.inner.set_cluster_keys(keys);
-    }
-
-    fn own_name(&self) -> Option<EcoString> {
-        self.inner.own_name()
-    }
-
-    fn certificate_status(&self) -> Option<CertificateStatus> {
-        self.inner.certificate_status()
-    }
-
-    fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        self.inner.set_metrics_labels(labels);
-    }
-
-    fn write_metrics(&self) {
-        self.inner.write_metrics();
-    }
-
-    fn memory_process(&self) -> Option<MemoryProcess> {
-        self.inner.memory_process()
     }
 }
