@@ -35,10 +35,6 @@ impl<T: Ord> SortedSet<T> {
         shrink(&mut self.0);
     }
 
-    pub fn clear(&mut self) {
-        self.0 = Vec::new();
-    }
-
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a T> {
         self.iter().filter(|item| !other.contains(item))
     }
