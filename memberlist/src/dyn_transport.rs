@@ -30,6 +30,7 @@ macro_rules! declare {
     ($($signatures:tt)*) => { $($signatures)* };
 }
 
+/// For a type parameter, a method call selects the trait in its bound, and not [`DynTransport`].
 macro_rules! to_self {
     ($transport:expr, |$inner:ident| $call:expr) => {{
         let $inner = $transport;

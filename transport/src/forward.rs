@@ -51,7 +51,7 @@ macro_rules! forward_methods {
     ) => {$(
         #[allow(deprecated, reason = "programs of earlier releases may still call such a method")]
         fn $name(&self $(, $argument: $type)*) $(-> $result)? {
-            $dispatch!(self, |inner| $crate::Transport::$name(inner $(, $argument)*))
+            $dispatch!(self, |inner| inner.$name($($argument),*))
         }
     )*};
 }
