@@ -103,7 +103,7 @@ fn the_table_of_metrics_is_the_catalogue() {
         format!("| `{name}` | {kind} | {unit} | {labels} | {} | {} |", metric.help, metric.go)
     };
     let wanted: Vec<String> = CATALOGUE.iter().map(row).collect();
-    let page = include_str!("metrics.md");
+    let page = include_str!("metrics_reference.md");
     let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `memberlist.")).collect();
     let rows: Vec<&str> =
         rows.into_iter().filter(|line| line.matches(" | ").count() == 5).collect();

@@ -118,7 +118,7 @@ async fn each_histogram_has_buckets_that_hold_its_values() {
 
 #[tokio::test]
 async fn the_counters_of_transports_have_the_help_texts_of_the_manual() {
-    let manual = include_str!("../../../memberlist/src/guide/metrics.md");
+    let manual = include_str!("../../../memberlist/src/guide/metrics_reference.md");
     for (setup, transport, texts) in [
         (Setup::QuicWithKeys, "quic", QuicStats::help_texts()),
         (Setup::Tcp, "tcp", TcpStats::help_texts()),
@@ -134,8 +134,12 @@ async fn the_counters_of_transports_have_the_help_texts_of_the_manual() {
                 page.contains(&format!("# HELP memberlist_{transport}_{name} {help}\n")),
                 "{name}"
             );
-            let row = format!("| `{transport}.{name}` | {help} |");
-            assert!(manual.contains(&row), "the manual lacks {row}");
+            // Counters with the same text in both transports share a row.
+            let counter = format!("`{transport}.{name}`");
+            let meaning = format!("| {help} |");
+            let has_row =
+                manual.lines().any(|row| row.contains(&counter) && row.ends_with(&meaning));
+            assert!(has_row, "the manual lacks {counter} {meaning}");
         }
     }
 }
