@@ -1,6 +1,7 @@
 //! Compares tables of the manual with the code.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use crate::Config;
 
@@ -18,19 +19,25 @@ fn fields(shown: &impl Debug) -> Vec<(String, String)> {
     fields.map(|(name, value)| (name.to_owned(), value.trim_end_matches(',').to_owned())).collect()
 }
 
-/// Returns the cells after a field's name, if the page has a row for this field alone.
-fn row(field: &str) -> Option<Vec<String>> {
+/// Returns the defaults of a field in the form of `Debug` output, if the page has a row for this
+/// field alone. A row has one value for each preset, or one for all of them.
+fn defaults(field: &str) -> Option<Vec<String>> {
     let start = format!("| `{field}` |");
     let line = TUNING.lines().find(|line| line.starts_with(&start))?;
-    Some(line[start.len()..].split('|').map(|cell| cell.trim().to_owned()).collect())
+    let (values, _meaning) = line[start.len()..].rsplit_once(" | ")?;
+    Some(values.split('|').map(|cell| plain(cell.trim())).collect())
 }
 
 /// Returns a cell in the form of `Debug` output.
 fn plain(cell: &str) -> String {
-    match cell {
-        "on" => "true".to_owned(),
-        "off" => "false".to_owned(),
-        cell => cell.replace([',', ' '], ""),
+    let (value, unit) = cell.split_once(' ').unwrap_or((cell, ""));
+    match (value.parse::<u64>(), unit) {
+        (Ok(mebibytes), "MiB") => (mebibytes * 1024 * 1024).to_string(),
+        (Ok(hours), "h") => format!("{:?}", Duration::from_secs(hours * 60 * 60)),
+        (Ok(seconds), "s") => format!("{:?}", Duration::from_secs(seconds)),
+        _ if cell == "on" => "true".to_owned(),
+        _ if cell == "off" => "false".to_owned(),
+        _ => cell.replace([',', ' '], ""),
     }
 }
 
@@ -76,8 +83,10 @@ fn the_defaults_on_the_page_are_those_of_the_presets() {
         if of_many_lines {
             continue;
         }
-        let row = row(field).unwrap_or_else(|| panic!("no row for {field}"));
-        let documented: Vec<String> = row.iter().take(3).map(|cell| plain(cell)).collect();
+        let mut documented = defaults(field).unwrap_or_else(|| panic!("no row for {field}"));
+        if documented.len() == 1 {
+            documented = vec![documented[0].clone(); 3];
+        }
         assert_eq!(documented, [lan.1.as_str(), &wan.1, &local.1], "{field}");
         checked += 1;
     }
@@ -85,8 +94,8 @@ fn the_defaults_on_the_page_are_those_of_the_presets() {
 
     for (field, value) in fields(&Config::lan("a")) {
         let of_a_number = value.parse::<u64>().is_ok();
-        if let Some(row) = row(&field).filter(|_| of_a_number) {
-            assert_eq!(plain(&row[0]), value, "{field}");
+        if let Some(documented) = defaults(&field).filter(|_| of_a_number) {
+            assert_eq!(documented[0], value, "{field}");
         }
     }
 }
