@@ -89,9 +89,9 @@ pub struct Config {
     /// The number of inbound streams that are served at the same time. Default: 256.
     ///
     /// Up to twice as many further streams are rejected with a request to retry. The node reads at
-    /// most 72 KiB of a rejected stream, for at most 2 s or a third of `stream_timeout`, whichever
-    /// is shorter. A stream above both limits waits up to 50 ms for another one to end. If none
-    /// ends, the stream is closed and counted.
+    /// most 72 KiB of a rejected stream, for at most 2 s or a third of `protocol.stream_timeout`,
+    /// whichever is shorter. A stream above both limits waits up to 50 ms for another one to end.
+    /// If none ends, the stream is closed and counted.
     ///
     /// The streams of reliable messages and requests have a limit of the same size for themselves,
     /// since they can wait for the application. Each carries many calls of one member. Streams with
@@ -110,10 +110,10 @@ pub struct Config {
     /// counts 200 bytes more than its size on the wire. The first 64 KiB of a stream do not count.
     ///
     /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The
-    /// node ends a stream that gets no room within `stream_timeout`. It also ends a stream that
-    /// exceeds the limit for half of `stream_timeout` while others wait. Both cases are counted in
-    /// [`Drops::streams`](crate::Drops::streams). A reliable message waits for room at its sender,
-    /// and so does a request until its own timeout.
+    /// node ends a stream that gets no room within `protocol.stream_timeout`. It also ends a stream
+    /// that exceeds the limit for half of `protocol.stream_timeout` while others wait. Both cases
+    /// are counted in [`Drops::streams`](crate::Drops::streams). A reliable message waits for room
+    /// at its sender, and so does a request until its own timeout.
     pub max_buffered_stream_bytes: usize,
     /// The number of user messages that are queued for the application. Default: 1,024.
     ///

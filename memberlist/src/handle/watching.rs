@@ -168,9 +168,9 @@ impl<T: Transport> Memberlist<T> {
     /// With the WAN preset, that time is 3 s. So such a wait can end without a member that has just
     /// joined elsewhere. After a longer pause, a wait starts anew.
     ///
-    /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In
-    /// a cluster of up to four members, a member that hangs delays it until the member is declared
-    /// dead.
+    /// Running joins must end first, so a silent seed can delay the result by
+    /// `protocol.stream_timeout`. In a cluster of up to four members, a member that hangs delays it
+    /// until the member is declared dead.
     ///
     /// Small maps of member state arrive first. The wait ends when this node has the versions that
     /// its seed had at the join. So if the seed has just joined too, and still lacks some maps, the

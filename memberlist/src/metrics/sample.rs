@@ -43,7 +43,7 @@ pub(crate) struct Sample<'a> {
     pub(crate) has_left: bool,
     pub(crate) join_failure: Option<Finding>,
     pub(crate) drops: Drops,
-    /// Reliable messages that had no receipt after `stream_timeout`.
+    /// Reliable messages that had no receipt after `protocol.stream_timeout`.
     pub(crate) messages_delayed: u64,
     /// The number of queued commands, of queued messages, and of events that wait for the slowest
     /// subscriber.
