@@ -47,14 +47,16 @@
 //!
 //! # When to replace a key
 //!
-//! Nonces are 96 random bits, so one key is safe for 2^32 messages of all members together.
+//! A nonce is 96 bits of SipHash-1-3 over the system time and the message's first 2,048 bytes,
+//! under a fresh random key. This construction is the library's own. The nonces are pseudorandom,
+//! so one key is safe for 2^32 messages of all members together.
 //!
 //! - [`KeyInfo::sealed`] counts the messages of this process. [`Sealed::nonce_warning`] reports
 //!   once that the count has reached [`NONCE_WARNING`].
 //! - Replace the key then, and continue to seal until that is done. Members that stop sending would
 //!   do more harm.
-//! - Nonces come from generators in memory. So two copies of a process must not both seal: neither
-//!   both sides of a `fork`, nor a virtual machine that is resumed twice from one snapshot.
+//! - The keys of that hash come from generators in memory, which a `fork` or a restored snapshot of
+//!   a virtual machine copies. A nonce then repeats if both the time and those bytes repeat.
 //!
 //! # Example
 //!

@@ -1,4 +1,5 @@
-//! Nonces: 96 random bits for each sealed message, as in Go memberlist.
+//! Nonces: 96 bits of SipHash-1-3 over the system time and the message's first 2,048 bytes, under a
+//! fresh random key. Go memberlist uses plain random bits instead.
 //!
 //! Members share keys without coordinating their nonces, so they cannot use counters. A system call
 //! for each packet would take as long as sealing a small one. So each thread has its own ChaCha
@@ -7,8 +8,8 @@
 //! learns.
 //!
 //! A virtual machine that returns to a memory snapshot restores the generator, and may restore that
-//! of the operating system too. So the generator gives only a key, and the nonce is the keyed hash
-//! of the system's time and the message.
+//! of the operating system too. So the generator gives only the key of the hash. After a restored
+//! snapshot, a nonce repeats if both inputs of the hash repeat.
 
 use std::cell::RefCell;
 use std::hash::Hasher;
