@@ -350,13 +350,15 @@ pub enum SendError {
     /// No live member has that name.
     #[error("{0:?} is not a live member")]
     NotAMember(String),
-    /// The message does not fit into a packet.
+    /// The message is too large for a packet, broadcasts are disabled, or this node has left.
     #[error(transparent)]
     Broadcast(#[from] BroadcastError),
     /// No node can have the address: its port is 0, or its IP address is unspecified.
     #[error("no node can have the address {0}")]
     NoAddress(SocketAddr),
     /// The message is longer than a reliable message may be.
+    ///
+    /// An oversized `send` or `broadcast` fails with [`Broadcast`](Self::Broadcast) instead.
     #[error("the message has {len} bytes; a reliable message has at most {limit}")]
     TooLarge {
         /// The length of the message in bytes.

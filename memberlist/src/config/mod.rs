@@ -52,9 +52,10 @@ pub struct Config {
     /// The longest backoff between two attempts to join the seeds. Default: 30 s. At least 1 s, at
     /// most 1 day.
     ///
-    /// The first backoff is 1 s. Each further backoff is twice as long as the one before. Failures
-    /// are normal while a new cluster starts, so the node logs them at `warn` only once the backoff
-    /// has reached this maximum.
+    /// The first backoff is 1 s. Each further backoff is twice as long as the one before. The node
+    /// warns at once if a seed rejects it, or if all seeds are malformed. Other failures are normal
+    /// while a new cluster starts. So the node warns at the first failure after 30 s, or after this
+    /// interval if that is shorter.
     pub seed_retry_interval: Duration,
     /// The longest time between two checks of the seeds while the node has members. Default: 15 s.
     /// Zero disables them.

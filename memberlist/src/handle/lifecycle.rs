@@ -191,10 +191,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until the node has stopped and its port is free, without stopping the node.
     ///
-    /// A node stops at a call of [`shutdown`](Self::shutdown) on any clone, or if a panic of its
-    /// delegate ends its task. Use this method in a `select!` to end the application's own tasks
-    /// with the node. A task that waits here holds a handle, so dropping all other handles does not
-    /// stop the node.
+    /// A node stops at a call of [`shutdown`](Self::shutdown) on any clone, or if its task panics.
+    /// Use this method in a `select!` to end the application's own tasks with the node. A task that
+    /// waits here holds a handle, so dropping all other handles does not stop the node.
     pub async fn wait_for_shutdown(&self) {
         self.inner.shared.hub.closed().await;
         // After a panic, the transport is still open.

@@ -128,6 +128,9 @@ impl Builder {
     ///
     /// Read the queue with [`Messages::next`]. When [`Config::message_capacity`] messages are
     /// queued, messages from packets are dropped and counted, and messages from streams wait.
+    ///
+    /// This call reads `message_capacity` at once. A later change through [`config`](Self::config)
+    /// does not resize the queue.
     pub fn messages(mut self) -> (Self, Messages) {
         let (sender, receiver) = mpsc::channel(queue_capacity(&self.config));
         self.messages = Some(sender);
@@ -139,6 +142,9 @@ impl Builder {
     /// Read the queue with [`IncomingRequests::next`]. When [`Config::message_capacity`] requests
     /// are queued, further ones wait until their timeout. Without the queue, or after it is
     /// dropped, senders get [`RequestError::NoHandler`](crate::RequestError::NoHandler).
+    ///
+    /// This call reads `message_capacity` at once. A later change through [`config`](Self::config)
+    /// does not resize the queue.
     pub fn requests(mut self) -> (Self, IncomingRequests) {
         let (handler, requests) = Handler::new(queue_capacity(&self.config));
         self.handler = handler;
@@ -304,6 +310,8 @@ fn start_notifying(
 #[cfg(feature = "net")]
 impl Builder {
     /// Starts the node on UDP and TCP at this address, as [`Memberlist::bind`] does.
+    ///
+    /// A host name instead of an IP address blocks this thread until it is resolved.
     ///
     /// # Errors
     /// Fails if the address or a setting cannot be used.
