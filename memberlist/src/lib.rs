@@ -4,6 +4,12 @@
 //! Lifeguard extensions, as in HashiCorp's Go `memberlist`. Every member learns which members join,
 //! leave and fail, and receives the broadcasts of the application.
 //!
+//! Most programs need seven methods. [`bind`](Memberlist::bind) or [`start`](Memberlist::start)
+//! starts a node, and [`join`](Memberlist::join) connects it to a cluster.
+//! [`members`](Memberlist::members) lists the live members, and
+//! [`subscribe`](Memberlist::subscribe) reports each change. [`leave`](Memberlist::leave) and then
+//! [`shutdown`](Memberlist::shutdown) stop the node.
+//!
 //! One generic [`Memberlist<T>`](Memberlist) runs over UDP and TCP, over TCP alone, or over QUIC.
 //! Three layers wrap its traffic: LZ4 compression, AES-GCM encryption with keys that rotate in a
 //! running cluster, and a [label](Config::label) that keeps clusters apart.

@@ -1,4 +1,6 @@
 //! The methods that start a node, join, leave and stop it.
+//!
+//! `members` and `subscribe` are here too, so that the reference begins with the core methods.
 
 #[cfg(feature = "net")]
 use std::net::ToSocketAddrs;
@@ -18,6 +20,8 @@ use crate::config::Config;
 use crate::error::{
     Attempt, Closed, JoinError, LeaveError, ReconfigureError, SeedError, SeedResult, StartError,
 };
+use crate::events::queue::Capacity;
+use crate::events::subscription::Subscription;
 use crate::seeds::Seeds;
 use crate::seeds::address::split_lists;
 
@@ -47,7 +51,7 @@ impl Memberlist {
     }
 }
 
-/// # Start, join and stop
+/// # From start to stop
 impl<T: Transport> Memberlist<T> {
     /// Starts a node that uses this transport. The node has no other members until it joins a
     /// cluster.
@@ -105,6 +109,27 @@ impl<T: Transport> Memberlist<T> {
     /// [`ExchangeError::Rejected`](memberlist_protocol::ExchangeError::Rejected).
     pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
         self.inner.join(&seeds.into_texts()).await
+    }
+
+    /// Returns the live members, sorted by name.
+    ///
+    /// These are the alive and the suspect members, including this node.
+    pub fn members(&self) -> Vec<crate::Member> {
+        self.inner.shared.hub.live_members()
+    }
+
+    /// Subscribes to the events of this node.
+    ///
+    /// The first event is a [snapshot](crate::Event::Snapshot) of the members at the time of this
+    /// call. A member in the snapshot has no `Joined` event of its own.
+    ///
+    /// Every subscriber receives every later event. If more than
+    /// [`event_capacity`](crate::Config::event_capacity) events wait, a new snapshot replaces them
+    /// and reports how many events were missed.
+    pub fn subscribe(&self) -> Subscription {
+        let shared = &self.inner.shared;
+        let capacity = Capacity { events: self.inner.config.event_capacity, others: None };
+        Subscription(shared.hub.subscribe(capacity))
     }
 
     /// Leaves the cluster. The other members then report this node as left, not as failed.

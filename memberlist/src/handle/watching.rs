@@ -13,13 +13,13 @@ use crate::events::Notice;
 use crate::events::member_changes::MemberChanges;
 use crate::events::member_values::MemberValues;
 use crate::events::member_watch::MemberWatch;
-use crate::events::queue::Capacity;
-use crate::events::subscription::Subscription;
 
 /// The longest time between two checks whether the view has settled.
 const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// # Watching
+///
+/// [`subscribe`](Self::subscribe) reports every event.
 impl<T: Transport> Memberlist<T> {
     /// Watches the live members.
     ///
@@ -110,20 +110,6 @@ impl<T: Transport> Memberlist<T> {
         derive: impl FnMut(&Member, &MemberState) -> Option<V> + Send + 'static,
     ) -> MemberValues<V> {
         MemberValues::new(self.inner.shared.hub.follow(), Box::new(derive))
-    }
-
-    /// Subscribes to the events of this node.
-    ///
-    /// The first event is a [snapshot](crate::Event::Snapshot) of the members at the time of this
-    /// call. A member in the snapshot has no `Joined` event of its own.
-    ///
-    /// Every subscriber receives every later event. If more than
-    /// [`event_capacity`](crate::Config::event_capacity) events wait, a new snapshot replaces them
-    /// and reports how many events were missed.
-    pub fn subscribe(&self) -> Subscription {
-        let shared = &self.inner.shared;
-        let capacity = Capacity { events: self.inner.config.event_capacity, others: None };
-        Subscription(shared.hub.subscribe(capacity))
     }
 
     /// Waits until this node lists at least `count` live members, including itself.
