@@ -104,7 +104,8 @@ impl KeyManager<'_> {
                 }
                 if let Some(seed) = seed {
                     members.extend(seed.members.iter().cloned());
-                    // The history stores a retired seed as a name, and an address always fits into one.
+                    // The history stores a retired seed as a name, and an address always fits into
+                    // one.
                     if let Ok(label) = NodeId::new(&seed.label) {
                         seeds.push(label);
                     }
@@ -117,7 +118,8 @@ impl KeyManager<'_> {
             // A rotation may run on any member, so all of them get the records.
             let answered = report.members_where(has_answered);
             let members = Vec::from_iter(members);
-            // Without members, the loop below sends nothing, but the retired seeds must still spread.
+            // Without members, the loop below sends nothing, but the retired seeds must still
+            // spread.
             if members.is_empty() {
                 self.exchange_histories(&answered).await;
             }

@@ -25,8 +25,8 @@ impl KeyManager<'_> {
     /// Implements [`Keys::rotate`](crate::Keys::rotate).
     pub(crate) fn rotate(&self) -> BoxFuture<'_, Result<(Fingerprint, KeyReport), KeysError>> {
         Box::pin(async move {
-            // Only a node with several keys can resume a rotation, and it may have missed that a member
-            // was given up.
+            // Only a node with several keys can resume a rotation, and it may have missed that a
+            // member was given up.
             if self.local.state().traffic_keys().len() > 1 {
                 self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
             }
@@ -53,8 +53,8 @@ impl KeyManager<'_> {
 
             let primary = self.local.keyring.primary();
             // The new key would travel under the removed one, and reach only other nodes that are
-            // locked out. A rotation to the removed key itself is allowed, since it installs that key
-            // again.
+            // locked out. A rotation to the removed key itself is allowed, since it installs that
+            // key again.
             if name != primary && self.local.state().is_removed(&primary) {
                 let file = self.local.store.as_ref().map(|store| store.path.clone());
                 return Err(KeysError::StaleKeyring { key: primary, file });
@@ -79,7 +79,8 @@ impl KeyManager<'_> {
             }
 
             self.survey(&mut report).await;
-            // A failed member can still return with an old key in its grace period, or with a join key.
+            // A failed member can still return with an old key in its grace period, or with a join
+            // key.
             if self.grace.is_zero() && !report.has_common_join_key {
                 warn_of_lockouts(&report);
             }

@@ -1,8 +1,8 @@
 //! Exchanges of state, which repair what gossip has missed.
 //!
-//! [`StateSync`] owns the delta sync, the periodic push/pull and the received states. This node runs one
-//! delta sync at a time, or up to three for a caller that waits for a settled view. Other nodes can
-//! start at most `max_push_pulls` push/pulls that are served or merged at a time.
+//! [`StateSync`] owns the delta sync, the periodic push/pull and the received states. This node
+//! runs one delta sync at a time, or up to three for a caller that waits for a settled view. Other
+//! nodes can start at most `max_push_pulls` push/pulls that are served or merged at a time.
 //!
 //! | module | content |
 //! |---|---|
