@@ -182,7 +182,7 @@ pub enum InboundLabel {
 ///
 /// The switches [`encrypt_outgoing`](Self::encrypt_outgoing) and
 /// [`verify_incoming`](Self::verify_incoming) let a running cluster start to encrypt without
-/// downtime. [The manual](crate::guide::rotation#introduce-keys) has the steps.
+/// downtime. [The manual](crate::guide::security#introduce-keys) has the steps.
 ///
 /// ```
 /// use memberlist::{Config, Encryption};
@@ -221,8 +221,8 @@ pub struct Encryption {
     /// The file to which the keyring is written when a member changes it. Default: none.
     ///
     /// The node checks the file each second, and
-    /// [applies outside changes](crate::guide::rotation#keys-from-a-secret-store). A relative path
-    /// is resolved when the node starts.
+    /// [applies outside changes](crate::guide::keyring_files#keys-from-a-secret-store). A relative
+    /// path is resolved when the node starts.
     ///
     /// A node sends a returning member only keys that it has received in a rotation. So if all
     /// running members have started from copies of this file, a member with an older key needs the

@@ -29,7 +29,7 @@ use crate::metrics::sample::KeyringStatus;
 /// no longer hold after [`forced`](Self::forced) steps or changes by hand.
 ///
 /// A new key is sent encrypted with the current key. If somebody else may know the current key,
-/// replace the keyring files by hand instead.
+/// take the steps for [a stolen key](crate::guide::stolen_key) instead.
 pub struct Keys<'m, T: Transport> {
     manager: KeyManager<'m>,
     transport: PhantomData<&'m T>,
@@ -263,8 +263,8 @@ impl<T: Transport> Keys<'_, T> {
     /// the key.
     ///
     /// The [`forced`](Self::forced) activation of a join key also removes all keys that are no join
-    /// keys. It [excludes the hosts](crate::guide::rotation#exclude-a-host) that lack this one. A
-    /// member in [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat
+    /// keys. It [excludes the hosts](crate::guide::stolen_key#with-a-join-key) that lack this one.
+    /// A member in [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat
     /// the call after its return.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Encryption with the cluster's keys, according to this node's settings.
 //!
 //! Two switches let a running cluster start to encrypt without downtime: see
-//! [the steps](crate::guide::rotation#introduce-keys). To end encryption, take these steps in
+//! [the steps](crate::guide::security#introduce-keys). To end encryption, take these steps in
 //! reverse order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
