@@ -30,6 +30,7 @@ mod serf_config;
 mod serf_handlers;
 mod settings;
 mod state;
+mod stolen_key;
 mod terminal;
 mod tls;
 mod zones;
