@@ -40,10 +40,6 @@ impl Outbox {
         self.wake_writer();
     }
 
-    pub(super) fn has_pieces(&self) -> bool {
-        !self.payloads.is_empty()
-    }
-
     fn wake_writer(&mut self) {
         if let Some(writer) = self.writer.take() {
             writer.wake();

@@ -197,8 +197,8 @@ async fn a_vanished_caller_delays_a_shutdown_by_at_most_a_second() {
             };
 
             let (_, took) = tokio::join!(timeout(60 * SECOND, service.ask()), stopping);
-            // QUIC also waits for its close message to be sent.
-            let closing = if over == Over::Quic { SECOND } else { Duration::ZERO };
+            // QUIC also waits until its close message is sent.
+            let closing = if over == Over::Quic { SECOND / 100 } else { Duration::ZERO };
             assert!(took <= SECOND + closing, "{over:?}, answered: {is_answered}: {took:?}");
         }
     }
@@ -238,4 +238,26 @@ async fn a_shutdown_waits_for_a_large_answer_that_outlasts_the_leave() {
 
     let (answer, ()) = tokio::join!(service.ask(), stopping);
     assert_eq!(answer.unwrap().len(), 13 * BYTES_PER_SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_answers_that_the_transport_has_buffered() {
+    const BYTES_PER_SECOND: usize = 20_000;
+    const TOTAL_BYTES: usize = 12 * BYTES_PER_SECOND;
+
+    for (over, count) in [(Over::Memory, 1), (Over::Quic, 1), (Over::Quic, QUEUE_CAPACITY)] {
+        let (service, mut requests) = Service::start(over).await;
+        service.distant.cluster.network().set_bandwidth(addr(2), Some(BYTES_PER_SECOND as u64));
+        let stopping = async {
+            for _ in 0..count {
+                requests.next().await.unwrap().respond(noise(1, TOTAL_BYTES / count));
+            }
+            service.server.leave(LEAVE_TIMEOUT).await.unwrap_err();
+            service.server.shutdown().await;
+        };
+
+        let (answers, ()) = tokio::join!(join_all((0..count).map(|_| service.ask())), stopping);
+        let lost = answers.iter().filter(|answer| answer.is_err()).count();
+        assert_eq!(lost, 0, "{over:?}, {count} answers");
+    }
 }
