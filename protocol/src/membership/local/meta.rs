@@ -86,7 +86,7 @@ impl Membership {
             // A node that has left announces nothing now. The meta applies to a later join.
             self.set_own_node(node);
         } else if self.gets_no_answers() {
-            self.hold_meta(node);
+            self.hold_meta(node, now);
         } else {
             waiting = self.can_gossip().then_some(done);
             let incarnations = self.local.meta_changes.incarnations + 1;
@@ -100,11 +100,17 @@ impl Membership {
         Ok(done)
     }
 
-    fn hold_meta(&mut self, node: Node) {
-        if node != *self.own_record().node {
-            self.local.meta_changes.hold = Hold::Active;
-            self.set_own_node(node);
-            self.io.push_event(Event::Updated(self.own()));
+    fn hold_meta(&mut self, node: Node, now: Instant) {
+        if node == *self.own_record().node {
+            return;
+        }
+        let former = std::mem::replace(&mut self.local.meta_changes.hold, Hold::Active);
+        self.set_own_node(node);
+        self.io.push_event(Event::Updated(self.own()));
+
+        // The network may work again, and the next probe of a degraded node is far away.
+        if former != Hold::Active {
+            self.search_for_contact(now);
         }
     }
 

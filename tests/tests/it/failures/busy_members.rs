@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use memberlist::{Event, NodeState, Subscription};
+use memberlist::memory::LinkConfig;
+use memberlist::{Builder, Config, Event, NodeState, Subscription};
 use memberlist_tests::cluster::{addr, state, until_state};
 use memberlist_tests::{Cluster, TestNode, agree};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -157,4 +158,33 @@ async fn a_member_refutes_a_death_that_its_meta_has_overtaken() {
 
     sleep(5 * SECOND).await;
     assert_eq!(node.stats().await.unwrap().refutations, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn meta_that_changes_just_after_a_cut_arrives_within_two_probe_intervals() {
+    for seed in 1..=8 {
+        let cluster = Cluster::in_memory(seed);
+        let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };
+        cluster.network().set_default_link(link);
+        let mut nodes = Vec::new();
+        for number in 0..4 {
+            let mut config = Config::wan(format!("n{number}"));
+            config.seeds = vec![addr(0).to_string()];
+            nodes.push(cluster.start_at(addr(number), Builder::new(config)).await);
+        }
+        sleep(60 * SECOND).await;
+
+        cluster.network().partition(&[addr(0)], &[1, 2, 3].map(addr));
+        sleep(Duration::from_millis(40_000 + seed * 1700)).await;
+        cluster.network().heal();
+        until_state(&[&nodes[1]], "n0", NodeState::Alive).await;
+        sleep(SECOND / 2).await;
+
+        let checking = async {
+            sleep(2 * Config::wan("n0").protocol.probe_interval).await;
+            assert_eq!(&nodes[1].member("n0").unwrap().node.meta[..], b"leader", "seed {seed}");
+        };
+        let (updated, ()) = tokio::join!(nodes[0].update_meta("leader"), checking);
+        updated.unwrap();
+    }
 }
