@@ -152,7 +152,8 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// A view counts as settled for a short time after its confirmation, also for a second wait.
     /// With the WAN preset, that time is 3 s. So such a wait can end without a member that has just
-    /// joined elsewhere. After a longer pause, a wait starts anew.
+    /// joined elsewhere. After a longer pause, a wait starts anew, and needs about seven round
+    /// trips beside updates of meta.
     ///
     /// Running joins must end first, so a silent seed can delay the result by
     /// `protocol.stream_timeout`. In a cluster of up to four members, a member that hangs delays it
