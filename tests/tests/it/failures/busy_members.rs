@@ -188,3 +188,24 @@ async fn meta_that_changes_just_after_a_cut_arrives_within_two_probe_intervals()
         updated.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_left_with_held_meta_sends_no_more_pings() {
+    let cluster = Cluster::in_memory(1);
+    let nodes = start(&cluster).await;
+    make_deaf(&cluster);
+    sleep(3 * SECOND).await;
+
+    let updating = async {
+        for load in 0..1000_u32 {
+            nodes[SICK].update_meta(load.to_string()).await.unwrap();
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let (_may_time_out, ()) = tokio::join!(nodes[SICK].leave(SECOND / 10), updating);
+    sleep(30 * SECOND).await;
+
+    let sent = nodes[SICK].stats().await.unwrap().packets_sent;
+    sleep(30 * SECOND).await;
+    assert_eq!(nodes[SICK].stats().await.unwrap().packets_sent, sent);
+}
