@@ -151,9 +151,9 @@ impl<T: Transport> Memberlist<T> {
     /// updating their meta, only the names must be the same, and the wait also takes a few seconds.
     ///
     /// A view counts as settled for a short time after its confirmation, also for a second wait.
-    /// With the WAN preset, that time is 3 s. So such a wait can end without a member that has just
-    /// joined elsewhere. After a longer pause, a wait starts anew, and needs about seven round
-    /// trips beside updates of meta.
+    /// So such a wait can end without a member that has just joined elsewhere. With the WAN preset,
+    /// that time is 3 s. Beside updates of meta, it is 12 s if each wait follows the last one
+    /// within 3 s. After a longer pause, a wait starts anew, and needs about seven round trips.
     ///
     /// Running joins must end first, so a silent seed can delay the result by
     /// `protocol.stream_timeout`. In a cluster of up to four members, a member that hangs delays it

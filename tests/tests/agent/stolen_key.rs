@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use crate::keys::{fingerprint, keygen};
 
 const PAGE: &str = include_str!("../../../memberlist/src/guide/stolen_key.md");
-const TRANSPORTS: [&str; 2] = ["net", "quic"];
 
 /// Returns the scripts of the section with this heading.
 fn scripts<const N: usize>(heading: &str) -> [&'static str; N] {
@@ -143,7 +142,7 @@ fn lacking_join_key<'a>(listed: &'a Value, key: &str) -> Option<&'a Value> {
 #[ignore = "slow"]
 fn the_steps_for_a_stolen_join_key_exclude_the_thief() {
     let [create, add, reorder, drop_old, activate, rotate] = scripts("With a join key");
-    for transport in TRANSPORTS {
+    for transport in ["net", "quic"] {
         let old = keygen(&[]);
         let flags = ["--transport", transport, "--join-key-file", "cluster.key"];
         let mut cluster = Cluster::start("stolen-join-key", &old, &flags);
@@ -193,14 +192,22 @@ fn the_last_two_steps_exclude_a_thief_of_the_traffic_key() {
 #[ignore = "slow"]
 fn the_steps_for_keyring_files_exclude_the_thief() {
     let [create, install, activate, remove] = scripts("With keyring files");
-    for transport in TRANSPORTS {
+    for (transport, has_secret_store) in [("net", false), ("quic", false), ("net", true)] {
         let old = keygen(&[]);
         let flags = ["--transport", transport, "--keyring", "cluster.key", "--rotate-every", "30d"];
         let mut cluster = Cluster::start("stolen-keyring", &old, &flags);
 
         let new = cluster.create_key(create);
+        let edit_secret = |keys: Value| {
+            if has_secret_store {
+                cluster.run(&format!("# On each host\necho '{keys}' > next\nmv next cluster.key"));
+            }
+        };
+        edit_secret(json!([old, new]));
         cluster.run(install);
+        edit_secret(json!([new, old]));
         cluster.run(activate);
+        edit_secret(json!([new]));
         cluster.exclude(&remove.replace("OLD", &fingerprint(&old)));
 
         cluster.assert_thief_is_out();
