@@ -198,7 +198,7 @@ async fn a_member_whose_streams_are_blocked_stalls_no_wait() {
     update_meta_every(members[5].clone(), SECOND / 5);
     observer.wait_until_settled(60 * SECOND).await.unwrap();
     let blocked = LinkConfig { streams_ok: false, ..delayed(SECOND / 13) };
-    cluster.network().set_link(observer.addr(), addr(5), blocked.clone());
+    cluster.network().set_link(observer.addr(), addr(5), blocked);
     cluster.network().set_link(addr(5), observer.addr(), blocked);
 
     for _ in 0..8 {
