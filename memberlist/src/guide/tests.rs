@@ -93,8 +93,9 @@ fn the_defaults_on_the_page_are_those_of_the_presets() {
     assert!(checked >= 32, "only {checked} were checked");
 
     for (field, value) in fields(&Config::lan("a")) {
-        let of_a_number = value.parse::<u64>().is_ok();
-        if let Some(documented) = defaults(&field).filter(|_| of_a_number) {
+        let Some(documented) = defaults(&field) else { continue };
+        let is_number = value.parse::<u64>().is_ok();
+        if is_number {
             assert_eq!(documented[0], value, "{field}");
         }
     }

@@ -170,7 +170,8 @@ fn the_steps_for_a_stolen_join_key_exclude_the_thief() {
 fn the_last_two_steps_exclude_a_thief_of_the_traffic_key() {
     let [.., activate, rotate] = scripts::<6>("With a join key");
     let test = "stolen-traffic-key";
-    let (join_key, stolen) = (keygen(&[]), keygen(&[]));
+    let join_key = keygen(&[]);
+    let stolen = keygen(&[]);
     let flags = ["--join-key-file", "cluster.key"];
     let a = Host::start("a", test, &join_key, &flags);
     let seed = ["--join", &a.agent.addr];
