@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use memberlist_protocol::{NodeId, NodeState, Peer};
+use memberlist_protocol::{Membership, NodeId, NodeState, Peer};
 use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Memberlist;
 use crate::command::Command;
+use crate::error::Closed;
 
 /// The interval at which a stopping node checks whether its remaining work has ended.
 pub(super) const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -32,9 +33,12 @@ impl<T: Transport> Memberlist<T> {
     /// Waits until meta that this node has held back is sent, but at most for `limit`.
     pub(super) async fn flush_meta(&self, limit: Duration) {
         let flushing = async {
-            while self.commands().call(|machine, now| machine.flush_meta(now)).await == Ok(false) {
+            // The node announces only once, or frequent updates would renew the wait.
+            self.commands().call(Membership::flush_meta).await?;
+            while self.commands().call(|machine, _| machine.is_flushing_meta()).await? {
                 sleep(LEAVE_CHECK_INTERVAL).await;
             }
+            Ok::<(), Closed>(())
         };
         // The node must leave even if no member receives the meta.
         let _ = timeout(limit, flushing).await;

@@ -113,8 +113,8 @@ impl Gossip {
         }
     }
 
-    pub(crate) fn has_update(&mut self, about: &NodeId) -> bool {
-        self.updates.tag_mut(about).is_some()
+    pub(crate) fn has_update(&self, about: &NodeId) -> bool {
+        self.updates.index_of(about).is_some()
     }
 
     /// Removes the update about a member, and returns the operation that waits for it.

@@ -116,32 +116,30 @@ impl Membership {
 
     /// Announces the held meta, if the reason for its hold has ended.
     pub(crate) fn check_held_meta(&mut self, now: Instant) {
-        if self.local.holds_meta() && !self.gets_no_answers() {
-            self.announce_held_meta(now);
+        if !self.gets_no_answers() {
+            self.flush_meta(now);
         }
     }
 
-    /// Announces meta that this node has held back, and returns whether it has been sent.
+    /// Announces the meta that this node holds back, if any.
     ///
-    /// Call it repeatedly before [`leave`](Self::leave), until it returns `true`. The leave message
-    /// has no meta, and replaces the announcement.
-    pub fn flush_meta(&mut self, now: Instant) -> bool {
-        if self.local.holds_meta() {
-            self.announce_held_meta(now);
-        }
-
-        let was_held = self.local.meta_changes.hold == Hold::Ended && !self.local.has_left();
-        let is_queued = self.can_gossip() && self.gossip.has_update(&self.local.id);
-        !(was_held && is_queued)
-    }
-
-    fn announce_held_meta(&mut self, now: Instant) {
-        if self.local.has_left() {
+    /// The leave message has no meta, and replaces the announcement. So call this method before
+    /// [`leave`](Self::leave), and wait until [`is_flushing_meta`](Self::is_flushing_meta) returns
+    /// `false`.
+    pub fn flush_meta(&mut self, now: Instant) {
+        if !self.local.holds_meta() || self.local.has_left() {
             return;
         }
         // This announcement refutes nothing either.
         let lowest = self.local.lowest_to_refute();
         self.renew(self.local.incarnation, now);
         self.local.meta_changes.incarnations = self.local.incarnation - lowest;
+    }
+
+    /// Returns whether the meta was held back, and gossip still has an announcement of this node.
+    pub fn is_flushing_meta(&self) -> bool {
+        let was_held = self.local.meta_changes.hold != Hold::Never && !self.local.has_left();
+        let is_queued = self.can_gossip() && self.gossip.has_update(&self.local.id);
+        was_held && is_queued
     }
 }

@@ -119,6 +119,28 @@ async fn a_leave_sends_the_meta_that_was_held_back() {
     }
 }
 
+/// Returns how long a member that receives nothing needs to leave, beside updates of its meta.
+async fn leave_time_beside_updates(interval: Duration) -> Duration {
+    let cluster = Cluster::in_memory(1);
+    let nodes = start(&cluster).await;
+    make_deaf(&cluster);
+    sleep(3 * SECOND).await;
+    publish_load(nodes[SICK].clone(), interval);
+    sleep(SECOND / 10).await;
+
+    let began = Instant::now();
+    nodes[SICK].leave(20 * SECOND).await.unwrap();
+    began.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_updates_of_meta_do_not_prolong_a_leave() {
+    let after_one_update = leave_time_beside_updates(60 * SECOND).await;
+    for interval in [3, 100].map(Duration::from_millis) {
+        assert_eq!(leave_time_beside_updates(interval).await, after_one_update, "{interval:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_that_switches_its_probes_off_holds_no_meta_back() {
     let cluster = Cluster::in_memory(1);
