@@ -150,6 +150,11 @@ impl Column {
         }
     }
 
+    /// Returns whether this is a column of this library.
+    pub(super) fn is_ours(self) -> bool {
+        self <= Self::Ours
+    }
+
     /// Returns whether this is another library.
     pub(super) fn is_peer(self) -> bool {
         (Self::Go..=Self::Chitchat100ms).contains(&self)

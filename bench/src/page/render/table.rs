@@ -12,7 +12,7 @@ const NOTABLE_DEVIATION: f64 = 0.25;
 
 /// One figure at one size of the cluster.
 pub(super) struct Row {
-    figure: Figure,
+    pub(super) figure: Figure,
     pub(super) nodes: Option<usize>,
     pub(super) cells: BTreeMap<Column, Spread>,
 }
@@ -75,14 +75,20 @@ pub(super) fn is_overloaded(joins: &Results, column: Column, nodes: Option<usize
     joins.series.iter().find(is_wanted).is_some_and(|series| series.spread().median > 0.0)
 }
 
-/// Returns the table of these figures, without the rows that were zero in every run.
-pub(super) fn table(slice: Slice, results: &Results, figures: &[Figure]) -> Table {
+/// Returns the rows of these figures, without those that were zero in every run.
+pub(super) fn shown_rows(slice: Slice, results: &Results, figures: &[Figure]) -> Vec<Row> {
     let mut rows: Vec<_> = figures.iter().flat_map(|figure| Row::all(results, *figure)).collect();
     rows.retain(|row| !row.is_zero());
     if slice == Slice::Join {
         // The table of the life cycle has this size.
         rows.retain(|row| row.nodes != Some(results.settings.nodes));
     }
+    rows
+}
+
+/// Returns the table of these figures.
+pub(super) fn table(slice: Slice, results: &Results, figures: &[Figure]) -> Table {
+    let rows = shown_rows(slice, results, figures);
     let has_sizes = rows.iter().any(|row| row.nodes != rows[0].nodes);
     let columns: BTreeSet<_> = rows.iter().flat_map(|row| row.cells.keys().copied()).collect();
 

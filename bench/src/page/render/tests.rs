@@ -63,6 +63,35 @@ fn a_join_with_false_deaths_has_no_figure() {
 }
 
 #[test]
+fn each_row_in_which_a_peer_is_ahead_is_named() {
+    let mut all = made_up();
+    let rows = [
+        (Figure::SteadyTraffic, [267.0, 444.0, 239.0]),
+        (Figure::SteadyMemory, [173.0, 521.0, 383.0]),
+        (Figure::OneSender, [900.0, 500.0, 600.0]),
+        // The page shows three equal figures.
+        (Figure::Broadcast, [1.001, 1.001, 1.0]),
+    ];
+    for (figure, medians) in rows {
+        for (column, median) in [Net, Quic, Go].into_iter().zip(medians) {
+            all.get_mut(&Slice::Lan).unwrap().add(column, Some(100), [(figure, Some(median))]);
+        }
+    }
+
+    let template =
+        "{leads}\n## LAN\n{table lan Join SteadyTraffic SteadyMemory OneSender Broadcast}";
+    let text = fill(template, &all).text;
+    assert_eq!(
+        text.split_once("\n## LAN").unwrap().0,
+        "| table | row | best peer | ahead of |\n\
+         |---|---|---|---|\n\
+         | LAN | idle traffic per node | Go memberlist | all |\n\
+         | LAN | idle memory per node | Go memberlist | QUIC |\n\
+         | LAN | messages from one sender | Go memberlist | QUIC |"
+    );
+}
+
+#[test]
 fn a_comparison_that_the_results_contradict_is_an_error() {
     let all = made_up();
     let valid = fill("{setting lan nodes} nodes take {less lan Join Net Go}.", &all);
