@@ -2,7 +2,7 @@
 
 use memberlist_bench_fleet::table::quantity;
 
-use super::table::Row;
+use super::table::{Row, has_sizes};
 use crate::page::figure::{Better, Column};
 
 /// The rows of one table of the page.
@@ -13,12 +13,13 @@ pub(super) struct Section<'a> {
 
 /// Returns a table with each row in which a peer is ahead of any column of this library.
 pub(super) fn leads(sections: &[Section<'_>]) -> String {
-    let mut lines = vec!["| table | row | best peer | ahead of |\n|---|---|---|---|".to_owned()];
+    let mut lines =
+        vec!["| table | row | best other library | ahead of |\n|---|---|---|---|".to_owned()];
     for section in sections {
         for row in &section.rows {
             let Some((peer, behind)) = lead(row) else { continue };
-            let (title, peer) = (row.figure.title(), peer.name());
-            lines.push(format!("| {} | {title} | {peer} | {behind} |", section.heading));
+            let name = row.name(has_sizes(&section.rows));
+            lines.push(format!("| {} | {name} | {} | {behind} |", section.heading, peer.name()));
         }
     }
     lines.join("\n")

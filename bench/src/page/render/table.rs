@@ -40,11 +40,17 @@ impl Row {
         scale(self.figure.unit(), (lowest * highest).sqrt())
     }
 
-    fn title(&self, shows_size: bool) -> String {
-        let mut title = self.figure.title().to_owned();
-        if shows_size && let Some(nodes) = self.nodes {
-            title = format!("{title}, {} nodes", grouped(nodes));
+    /// Returns the title without its unit.
+    pub(super) fn name(&self, shows_size: bool) -> String {
+        let title = self.figure.title();
+        match self.nodes {
+            Some(nodes) if shows_size => format!("{title}, {} nodes", grouped(nodes)),
+            _ => title.to_owned(),
         }
+    }
+
+    fn title(&self, shows_size: bool) -> String {
+        let title = self.name(shows_size);
         match self.scale().1.trim_start() {
             "" => title,
             "/s" => format!("{title} (1/s)"),
@@ -86,10 +92,15 @@ pub(super) fn shown_rows(slice: Slice, results: &Results, figures: &[Figure]) ->
     rows
 }
 
+/// Returns whether the rows differ in the size of their cluster.
+pub(super) fn has_sizes(rows: &[Row]) -> bool {
+    rows.iter().any(|row| row.nodes != rows[0].nodes)
+}
+
 /// Returns the table of these figures.
 pub(super) fn table(slice: Slice, results: &Results, figures: &[Figure]) -> Table {
     let rows = shown_rows(slice, results, figures);
-    let has_sizes = rows.iter().any(|row| row.nodes != rows[0].nodes);
+    let has_sizes = has_sizes(&rows);
     let columns: BTreeSet<_> = rows.iter().flat_map(|row| row.cells.keys().copied()).collect();
 
     let mut table = Table::new(columns.iter().map(|column| column.name()));

@@ -83,7 +83,7 @@ fn each_row_in_which_a_peer_is_ahead_is_named() {
     let text = fill(template, &all).text;
     assert_eq!(
         text.split_once("\n## LAN").unwrap().0,
-        "| table | row | best peer | ahead of |\n\
+        "| table | row | best other library | ahead of |\n\
          |---|---|---|---|\n\
          | LAN | idle traffic per node | Go memberlist | all |\n\
          | LAN | idle memory per node | Go memberlist | QUIC |\n\
