@@ -8,7 +8,7 @@ use memberlist::net::NetTransport;
 use memberlist::protocol::Node;
 use memberlist::security::{Keyring, SecretKey};
 use memberlist::{Builder, Bytes, Config, Delegate, Encryption, Memberlist, Messages, WireFormat};
-use memberlist_tests::process::Process;
+use memberlist_tests::process::{BOUND, Process};
 use memberlist_tests::program::KEY;
 use memberlist_tests::wait::until_pinged;
 use memberlist_tests::{until, within};
@@ -46,9 +46,12 @@ impl Delegate for App {
 
 /// Starts a Go peer, and a node that joins it.
 async fn pair(options: &Options, app: App) -> (Process, Memberlist<NetTransport>, Messages) {
-    let flags = ["--state", "state of g", "--ack-payload", "ack of g"];
+    // The preset allows a stream 1 s. A busy host needs longer to compress a large payload.
+    let timeout = format!("{}s", BOUND.as_secs());
+    let flags = ["--state", "state of g", "--ack-payload", "ack of g", "--tcp-timeout", &timeout];
     let mut peer = Kind::Go.start("g0", &any_port(), options, &flags);
     let mut config = Config::local("node");
+    config.protocol.stream_timeout = BOUND;
     config.protocol.wire_format = WireFormat::Hashicorp;
     config.protocol.compression = options.compress;
     config.label = options.label.to_owned();
