@@ -81,6 +81,7 @@ fn replaced(options: &Options) {
     }
 
     // When the agents know that all others accept the native format, they stop sending Go's format.
+    // The simulator checks that this lasts, because here a late ack brings a ping in that format.
     let deadline = Instant::now() + BOUND;
     let mut before: Vec<(u64, u64)> = all.iter_mut().map(sent).collect();
     loop {
@@ -98,11 +99,6 @@ fn replaced(options: &Options) {
         // The agents learn the format of the others from probes.
         thread::sleep(Duration::from_secs(1));
         before = now;
-    }
-    before = all.iter_mut().map(sent).collect();
-    messages(&mut all);
-    for (node, before) in all.iter_mut().zip(before) {
-        assert_eq!(sent(node).1, before.1, "{} sends Go's format again", node.name);
     }
     assert_quiet(&all);
     for mut node in all {
