@@ -52,7 +52,9 @@ fn the_ring_reaches_all_members_equally_often() {
     let mut members = table(10, 7, &mut rng);
     let mut times = [0; 10];
     for _ in 0..21 {
-        members.next_in_ring(2, is_alive).into_iter().for_each(|at| times[at] += 1);
+        for at in members.next_in_ring(2, is_alive) {
+            times[at] += 1;
+        }
     }
     let of = |wanted: fn(&Record) -> bool| -> Vec<i32> {
         (0..10).filter(|&at| wanted(members.at(at))).map(|at| times[at]).collect()
