@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use memberlist_transport::conformance::pace_paused_clock;
-use memberlist_transport::{Destination, Transport};
+use memberlist_transport::{Destination, OpenError, Transport};
 use memberlist_transport_quic::{ClusterCa, QuicTransport};
+use tokio::task::JoinSet;
 
 use crate::common::relay::Relay;
 use crate::common::{
@@ -249,6 +250,27 @@ async fn close_sends_packets_whose_dial_is_queued() {
     node.send_packet(&to(&peer), b"the last word").await.unwrap();
     node.close().await;
     assert_eq!(within("it", recv(&peer)).await.unwrap().0, b"the last word");
+}
+
+/// With a random order, a run on the in-memory network would not repeat.
+#[tokio::test(start_paused = true)]
+async fn close_ends_waiting_calls_in_the_order_of_their_start() {
+    const CALLS: u32 = 32;
+    let node = Arc::new(bind(ca().tls("node").unwrap()));
+    let mut calls = JoinSet::new();
+    for number in 0..CALLS {
+        let node = Arc::clone(&node);
+        calls.spawn(async move {
+            let opened = node.open_stream(&silent(number), TIMEOUT).await;
+            assert!(matches!(opened, Err(OpenError::Closed)));
+            number
+        });
+    }
+    // The paused clock advances only when all calls wait.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+
+    node.close().await;
+    assert_eq!(calls.join_all().await, Vec::from_iter(0..CALLS));
 }
 
 #[tokio::test(start_paused = true)]
