@@ -294,6 +294,19 @@ async fn a_packet_right_before_the_close_arrives() {
     assert_eq!(within("the packet", recv(&b)).await.unwrap().0, b"last packet");
 }
 
+/// Otherwise, no timeout could end a caller that repeats its call for ever.
+#[tokio::test]
+async fn repeated_calls_after_the_close_let_other_tasks_run() {
+    let node = bind(ca().tls("node").unwrap());
+    node.close().await;
+
+    let other = tokio::spawn(async {});
+    for _ in 0..1000 {
+        assert!(node.accept_stream().await.is_err());
+    }
+    assert!(other.is_finished());
+}
+
 /// The node has sent nothing, so it expects no answer.
 #[tokio::test(start_paused = true)]
 async fn a_peer_without_requests_does_not_count_as_unanswered() {
