@@ -5,8 +5,8 @@
 //! compile all of these copies.
 //!
 //! [`SortedMap`] and [`SortedSet`] have the order of a B-tree, but an insertion or a removal moves
-//! all later entries. So a large collection that changes with each packet or call stays a B-tree,
-//! and so does one that a peer fills in an order of its choice.
+//! all later entries. Use them for collections that are small or built in one go, and use a B-tree
+//! wherever a caller or a peer can keep adding entries.
 
 mod map;
 mod set;

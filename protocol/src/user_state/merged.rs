@@ -1,10 +1,9 @@
 //! Stores which state this node has merged last from each peer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::Digest;
 use crate::node::NodeId;
-use crate::sorted::SortedMap;
 
 /// The maximum number of peers whose digest is stored. A peer whose digest was removed sends its
 /// state again.
@@ -15,7 +14,7 @@ const MAX_PEERS: usize = 4096;
 pub struct MergedStates {
     digests: HashMap<NodeId, Held>,
     /// The peers, sorted by the arrival of their last state.
-    order: SortedMap<u64, NodeId>,
+    order: BTreeMap<u64, NodeId>,
     /// Counts all states, to order them.
     count: u64,
 }

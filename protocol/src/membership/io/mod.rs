@@ -27,7 +27,7 @@ pub(crate) mod received;
 pub(crate) mod serve;
 mod sessions;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use self::events::Events;
 use self::exchange::{Exchange, StreamRequest};
@@ -36,14 +36,13 @@ use self::sessions::Sessions;
 use super::OperationId;
 use crate::config::Config;
 use crate::replay::SessionId;
-use crate::sorted::SortedMap;
 use crate::wire::{PacketReader, WireFormat};
 
 /// The outputs that wait for the caller, and the rules for packets.
 pub(crate) struct Io {
     outbox: VecDeque<Outgoing>,
     requests: VecDeque<StreamRequest>,
-    exchanges: SortedMap<OperationId, Exchange>,
+    exchanges: BTreeMap<OperationId, Exchange>,
     events: Events,
     reader: PacketReader,
     /// The memory for the encoding of one message.
@@ -66,7 +65,7 @@ impl Io {
         Self {
             outbox: VecDeque::new(),
             requests: VecDeque::new(),
-            exchanges: SortedMap::new(),
+            exchanges: BTreeMap::new(),
             events: Events::default(),
             reader: PacketReader::default(),
             scratch: Vec::new(),
@@ -94,7 +93,7 @@ impl Io {
         self.requests.shrink_to_fit();
         if self.exchanges.is_empty() {
             // An emptied map keeps some memory, so a new one replaces it.
-            self.exchanges = SortedMap::new();
+            self.exchanges = BTreeMap::new();
         }
         self.reader = PacketReader::default();
     }

@@ -24,7 +24,7 @@ pub(crate) mod seeds;
 pub(crate) mod sources;
 mod start;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use self::backoff::{DeferredJoin, JoinBurst};
 use self::recent::RecentJoiners;
@@ -33,14 +33,13 @@ use self::sources::Sources;
 use super::OperationId;
 use super::timer::TimerKey;
 use crate::node::Node;
-use crate::sorted::SortedMap;
 
 /// The state of joins in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct Joins {
     /// Joining nodes that the application has admitted, until their announcements are merged.
     admitted: VecDeque<Node>,
-    deferred: SortedMap<OperationId, DeferredJoin>,
+    deferred: BTreeMap<OperationId, DeferredJoin>,
     burst: Option<JoinBurst>,
     recent: RecentJoiners,
     sources: Sources,

@@ -13,7 +13,6 @@ use siphasher::sip::SipHasher13;
 use crate::member_state::MemberState;
 use crate::node::NodeId;
 use crate::run_id::RunId;
-use crate::sorted::SortedMap;
 use crate::wire::member_state::{Head, ShortDigest};
 
 /// How long a retired copy keeps its entries, and how long a copy lasts without a run id in its
@@ -76,7 +75,7 @@ pub(super) struct Store {
     live: BTreeMap<NodeId, Replica>,
     digest: Digest,
     live_bytes: usize,
-    retired: SortedMap<(NodeId, RunId), Retired>,
+    retired: BTreeMap<(NodeId, RunId), Retired>,
     retired_bytes: usize,
 }
 
@@ -174,7 +173,7 @@ impl Store {
         }
 
         let new = Retired { version: head.version, state: None, at: now };
-        let retired = self.retired.get_or_insert(key, new);
+        let retired = self.retired.entry(key).or_insert(new);
         retired.version = retired.version.max(head.version);
         if retired.state.is_none() {
             retired.at = now;

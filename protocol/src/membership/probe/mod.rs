@@ -37,6 +37,7 @@ mod relay;
 mod running;
 mod schedule;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use self::awareness::Awareness;
@@ -48,14 +49,13 @@ use self::schedule::Schedule;
 use super::{Event, Membership};
 use crate::config::Config;
 use crate::observe::{HealthCause, HealthChange};
-use crate::sorted::SortedMap;
 
 /// The state of failure detection.
 #[derive(Debug)]
 pub(crate) struct Prober {
     running: Vec<Probe>,
     schedule: Schedule,
-    pending_pings: SortedMap<u32, PendingPing>,
+    pending_pings: BTreeMap<u32, PendingPing>,
     /// The number of waiting pings that were sent for other nodes.
     relays: usize,
     next_sequence: u32,
@@ -69,7 +69,7 @@ impl Prober {
         Self {
             running: Vec::new(),
             schedule: Schedule::default(),
-            pending_pings: SortedMap::new(),
+            pending_pings: BTreeMap::new(),
             relays: 0,
             next_sequence: first_sequence,
             isolation: Isolation::default(),

@@ -12,6 +12,7 @@
 //! For the buckets with different digests, the nodes compare the marks of the members. The next
 //! sync uses a new salt, and finds the differences that a collision hid.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::membership::Membership;
@@ -45,7 +46,7 @@ pub(crate) struct Difference {
 
 /// The members of some buckets, in the order of a listing. Each member has its mark and its
 /// position in the member table.
-type Buckets = SortedMap<u16, Vec<(Mark, usize)>>;
+type Buckets = BTreeMap<u16, Vec<(Mark, usize)>>;
 
 /// Returns the base-2 logarithm of the number of buckets. Each bucket then has about
 /// [`BUCKET_MEMBERS`] members.
@@ -265,7 +266,7 @@ impl Membership {
                     return None;
                 }
                 let mark = Mark { mark, incarnation: record.incarnation() as u8 };
-                buckets.get_or_insert(bucket, Vec::new()).push((mark, position));
+                buckets.entry(bucket).or_default().push((mark, position));
             }
         }
 
