@@ -205,3 +205,25 @@ impl<T: Transport> Memberlist<T> {
         self.inner.check_open()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use memberlist_protocol::StateBatch;
+    use memberlist_transport::memory::MemoryNetwork;
+
+    use crate::{Config, Memberlist};
+
+    /// `wait_until_settled` relies on this, because its caller may read the view on another thread
+    /// while the driver is still in the turn that loaded the last member state.
+    #[tokio::test(start_paused = true)]
+    async fn the_view_is_published_before_a_call_sees_a_change() {
+        let transport = MemoryNetwork::new(1).bind(([10, 0, 0, 1], 7946).into()).unwrap();
+        let node = Memberlist::start(transport, Config::lan("a")).await.unwrap();
+
+        let batch = StateBatch::new().set("shard", "1");
+        node.commands().queue(move |machine, now| machine.update_state(&batch, now).unwrap()).await;
+        let reader = node.clone();
+        let published = node.commands().call(move |_, _| reader.member_state("a")).await.unwrap();
+        assert_eq!(published.get("shard"), Some(&b"1"[..]));
+    }
+}
