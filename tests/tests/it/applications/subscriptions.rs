@@ -10,7 +10,6 @@ use memberlist_tests::{Cluster, EventLog, Setup, quick};
 scenarios! {
     general: [
         subscribers_receive_all_events_in_order,
-        a_slow_subscriber_receives_a_snapshot,
     ],
 }
 
@@ -62,8 +61,12 @@ async fn subscribers_receive_all_events_in_order(setup: Setup) {
 }
 
 /// The snapshot states how many events were missed. Later events follow it.
-async fn a_slow_subscriber_receives_a_snapshot(setup: Setup) {
-    let cluster = Cluster::new(setup);
+///
+/// This runs in virtual time because suspicions on a busy machine would overflow the tiny queue
+/// again, and a third snapshot would replace the `Left` event.
+#[tokio::test(start_paused = true)]
+async fn a_slow_subscriber_receives_a_snapshot() {
+    let cluster = Cluster::in_memory(1);
     let mut config = quick("watcher");
     config.event_capacity = 4;
     let watcher = cluster.start(Builder::new(config)).await;
