@@ -1,11 +1,14 @@
 //! What reliable messages and requests have in common. Both are *calls*: a payload for a member's
 //! application, and a response.
 
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::task::AtomicWaker;
 use memberlist_protocol::{DropReason, ExchangeError, Node, Peer};
 use tokio::time::Instant;
 
@@ -24,13 +27,41 @@ pub(super) const NO_APPLICATION: u8 = 4;
 pub(super) struct Call {
     pub(super) to: Arc<Node>,
     pub(super) payload: Bytes,
+    pub(super) progress: Arc<Progress>,
+}
+
+/// How far a call has got. The tasks that carry the call update this for its caller.
+#[derive(Default)]
+pub(super) struct Progress {
     /// Whether the member may have received the whole payload.
-    pub(super) is_sent: Arc<AtomicBool>,
+    pub(super) is_sent: AtomicBool,
+    /// Whether the receipt for an [early copy](super::multiplex::early) has arrived.
+    is_confirmed: AtomicBool,
+    caller: AtomicWaker,
+}
+
+impl Progress {
+    pub(super) fn confirm(&self) {
+        self.is_confirmed.store(true, Ordering::Release);
+        self.caller.wake();
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn until_confirmed(&self) {
+        poll_fn(|cx| {
+            self.caller.register(cx.waker());
+            if self.is_confirmed() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
 }
 
 impl Call {
     pub(super) fn new(to: Arc<Node>, payload: Bytes) -> Self {
-        Self { to, payload, is_sent: Arc::default() }
+        Self { to, payload, progress: Arc::default() }
     }
 
     pub(super) fn peer(&self) -> Peer {

@@ -203,8 +203,9 @@ impl<T: Transport> Memberlist<T> {
     /// requests that it has taken: for half of the leave's timeout, and at most 5 s. When none is
     /// open, or half of that time is over, the queued requests fail with
     /// [`RequestError::NoHandler`](crate::RequestError::NoHandler), which is safe to repeat. The
-    /// last results get 1 s to arrive. If the future is dropped during this wait, the node stops at
-    /// once.
+    /// node then rejects new reliable messages, which their senders retry, and waits up to 1 s for
+    /// its last responses and receipts to arrive. If the future is dropped during these waits, the
+    /// node stops at once.
     pub async fn shutdown(&self) {
         self.inner.drain_requests().await;
 

@@ -76,6 +76,7 @@ struct Remembered {
     active: Sources,
     idle: Sources,
     idle_checked_at: Option<Instant>,
+    delivered_at: Option<Instant>,
 }
 
 /// The identifiers of one source.
@@ -116,11 +117,16 @@ impl Delivered {
     /// Marks a message as delivered.
     pub(super) fn finish(&self, id: MessageId, source: Source) {
         let mut remembered = self.remembered();
+        remembered.delivered_at = Some(Instant::now());
         match remembered.messages.get_mut(&id) {
             Some(progress) => *progress = Progress::Delivered,
             // The identifier was displaced while the message waited.
             None => remembered.add(id, source, Progress::Delivered),
         }
+    }
+
+    pub(super) fn last_at(&self) -> Option<Instant> {
+        self.remembered().delivered_at
     }
 
     fn remembered(&self) -> MutexGuard<'_, Remembered> {

@@ -35,7 +35,7 @@ const WAITS: u8 = 1;
 /// Status of an answer to a head: the receiver is ready for the message.
 const GO_ON: u8 = 2;
 /// Status of a receipt on a multiplexed stream: the receiver has no room for another waiting
-/// message.
+/// message, or is shutting down. The sender retries.
 pub(super) const NO_ROOM: u8 = 7;
 
 /// The head that precedes a message.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::delivered::Source;
 use super::inbox::{Delivery, Inbox};
-use super::{GO_ON, Head, MessageId};
+use super::{GO_ON, Head, MessageId, NO_ROOM};
 use crate::delegate::UserMessage;
 use crate::exchange::Shared;
 use crate::exchange::call::{ACCEPTED, NO_APPLICATION, reject_wrong_node};
@@ -24,6 +24,10 @@ pub(crate) async fn deliver<E>(
     id: MessageId,
     enqueue: impl Future<Output = Result<(), E>>,
 ) -> u8 {
+    if shared.reliable.rejects(id) {
+        return NO_ROOM;
+    }
+
     let delivered = &shared.reliable.delivered;
     let mut is_first_copy = false;
     if let Some(delivery) = delivered.begin(id, Source::of(peer)) {
@@ -77,6 +81,10 @@ pub(crate) async fn serve(
     let message = Delivery { message, _share: channel.take_share() };
     let delivering = deliver(shared, peer, head.id, inbox.send(message.into()));
     let status = channel.keep_peer_waiting(delivering, false).await?;
+    // This form has no `NO_ROOM`. Its senders retry if the stream ends without a receipt.
+    if status == Some(NO_ROOM) {
+        return Ok(None);
+    }
     // `status` is never `None`, since this wait does not end with the stream.
     channel.respond(status.unwrap_or(NO_APPLICATION), "").await?;
     Ok(None)

@@ -32,6 +32,7 @@ pub(crate) struct Reliable {
     pub(super) delivered: Delivered,
     delayed: AtomicU64,
     delay_warnings: RateLimit,
+    is_draining: AtomicBool,
     is_closed: AtomicBool,
 }
 
@@ -48,6 +49,21 @@ pub(super) enum MessageForm {
 impl Reliable {
     pub(crate) fn new(secret: [u8; 16], is_simulated: bool) -> Self {
         Self { secret, is_simulated, ..Self::default() }
+    }
+
+    /// Rejects new messages as safe to retry, because a stopping application may never read them.
+    /// Delivered messages still get their receipts.
+    pub(crate) fn start_draining(&self) {
+        self.is_draining.store(true, Ordering::Release);
+    }
+
+    pub(super) fn rejects(&self, id: MessageId) -> bool {
+        self.is_draining.load(Ordering::Acquire) && !self.is_delivered(id)
+    }
+
+    /// Returns when a message last reached the application's queue.
+    pub(crate) fn last_delivery(&self) -> Option<Instant> {
+        self.delivered.last_at()
     }
 
     /// Records the shutdown. The task of an open stream may run for a moment longer, but must

@@ -62,7 +62,7 @@ impl Caller<'_> {
             error = loss_of_member(self.shared, call) => Some(error),
         };
         // The attempt is withdrawn now, so `is_sent` no longer changes.
-        Err(match (loss, call.is_sent.load(Relaxed)) {
+        Err(match (loss, call.progress.is_sent.load(Relaxed)) {
             (Some(error), true) => RequestError::Interrupted(error),
             (Some(error), false) => RequestError::NotDelivered(error),
             (None, true) => RequestError::Timeout(timeout),
@@ -96,7 +96,7 @@ impl Caller<'_> {
                     return Err(RequestError::NotDelivered(error));
                 }
                 // The handler may have the request, so it must not be repeated.
-                Err(Failure::Broken(error)) if call.is_sent.load(Relaxed) => {
+                Err(Failure::Broken(error)) if call.progress.is_sent.load(Relaxed) => {
                     return Err(RequestError::Interrupted(error));
                 }
                 Err(Failure::Broken(_)) => Duration::ZERO,
@@ -111,7 +111,7 @@ impl Caller<'_> {
 
             // The member has not accepted this attempt, so a timeout now must report
             // `NotDelivered`.
-            call.is_sent.store(false, Relaxed);
+            call.progress.is_sent.store(false, Relaxed);
             sleep(delay.max(backoff.next_delay())).await;
         }
     }
@@ -125,7 +125,9 @@ async fn loss_of_member(shared: &Shared, call: &Call) -> ExchangeError {
         sleep(MEMBER_CHECK_INTERVAL).await;
         let message = match shared.hub.member(&call.to.id).map(|member| member.state) {
             Some(NodeState::Dead) => "the member was declared dead",
-            None | Some(NodeState::Left) if !call.is_sent.load(Relaxed) => "the member has left",
+            None | Some(NodeState::Left) if !call.progress.is_sent.load(Relaxed) => {
+                "the member has left"
+            }
             _ => continue,
         };
         return ExchangeError::Io {

@@ -79,7 +79,7 @@ pub(super) async fn ask(
     let timeout_ms = deadline.remaining_millis();
     let head = Head { timeout_ms, from: context.own.clone(), to: call.to.id.clone() };
     // The flag comes first, since a write that fails or is cancelled may still have arrived.
-    call.is_sent.store(true, Relaxed);
+    call.progress.is_sent.store(true, Relaxed);
     let request = MessageFrames::request(topics::REQUEST, head.encode(&call.payload));
     channel.ask(request).await.map_err(failed)?;
     loop {

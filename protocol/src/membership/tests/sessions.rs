@@ -189,6 +189,7 @@ fn an_early_copy_needs_a_stamp_that_this_node_has_checked() {
 #[test]
 fn an_opening_voids_earlier_copies_but_no_other_packets() {
     let mut one = SingleNode::with_app(quiet(), WithKeys);
+    one.add_members([1]);
     let own = one.machine.io.own_session().unwrap();
     let mut sender = ReplayGuard::new(SessionId::new(u64::MAX));
     let [earlier, packet, opening, later] = [(); 4].map(|()| sender.stamp(own));

@@ -11,6 +11,7 @@ mod member_state_load;
 pub(crate) mod messages;
 mod placement;
 mod pressure;
+mod receipts;
 mod recipes;
 mod reliable_messages;
 mod request_load;
