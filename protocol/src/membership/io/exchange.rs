@@ -10,7 +10,7 @@ use crate::error::ExchangeError;
 use crate::membership::join::backoff::Retry;
 use crate::membership::sync::merge::Origin;
 use crate::membership::{Event, Membership, OperationId};
-use crate::node::Peer;
+use crate::node::{NodeId, Peer};
 use crate::wire::Dialect;
 use crate::wire::stream::{Busy, RemoteState};
 use crate::wire::sync::SyncBody;
@@ -130,6 +130,10 @@ pub(crate) enum Purpose {
     Meet,
     Periodic,
     Reconnect,
+    /// A push/pull that tells a member it was declared dead, when no packet can. See `reconnect`.
+    DeathNotice,
+    ReconnectPing,
+    SeedPing,
     ProbePing,
     VerifyPing,
     /// This node has lost its name, and checks whether the other process still runs.
@@ -160,6 +164,12 @@ impl Io {
 
     pub(crate) fn count_exchanges(&self, purpose: Purpose) -> usize {
         self.exchanges.values().filter(|exchange| exchange.purpose == purpose).count()
+    }
+
+    /// Returns the members with which an exchange for this purpose is running.
+    pub(crate) fn exchanging_with(&self, purpose: Purpose) -> impl Iterator<Item = &NodeId> {
+        let running = self.exchanges.values().filter(move |exchange| exchange.purpose == purpose);
+        running.filter_map(|exchange| exchange.peer.name.as_ref())
     }
 
     /// Returns whether a join with a seed at this address is running.
@@ -250,7 +260,11 @@ impl Membership {
         self.note_outcome(&peer, purpose, error, now);
 
         match purpose {
-            Purpose::ProbePing | Purpose::VerifyPing | Purpose::WinnerPing => {
+            Purpose::ProbePing
+            | Purpose::VerifyPing
+            | Purpose::WinnerPing
+            | Purpose::ReconnectPing
+            | Purpose::SeedPing => {
                 self.stream_ping_ended(id, peer, purpose, &response, now);
             }
             // If the delivery has failed, the member asks again.
@@ -269,6 +283,14 @@ impl Membership {
                 StreamResponse::Failed(error) => self.user_state_failed(error),
                 _ => self.user_state_failed(of_another_kind(peer)),
             },
+            Purpose::DeathNotice => {
+                let is_delivered = matches!(response, StreamResponse::PushPull(_));
+                let exchange = Exchange { peer: peer.clone(), purpose, retry };
+                self.push_pull_ended(id, exchange, response, now);
+                if is_delivered {
+                    self.start_reconnect(peer, Purpose::Reconnect);
+                }
+            }
             Purpose::Join | Purpose::Meet | Purpose::Periodic | Purpose::Reconnect => {
                 self.push_pull_ended(id, Exchange { peer, purpose, retry }, response, now);
             }
@@ -366,6 +388,8 @@ impl Membership {
         match (purpose, acked) {
             (Purpose::ProbePing, _) => self.prober.note_stream_result(id, acked),
             (Purpose::VerifyPing, Some(_)) => self.verified_over_stream(peer),
+            (Purpose::ReconnectPing, Some(_)) => self.start_reconnect(peer, Purpose::DeathNotice),
+            (Purpose::SeedPing, Some(_)) => self.seed_answered_over_stream(peer),
             (Purpose::WinnerPing, _) => self.winner_pinged(acked.is_some(), now),
             _ => {}
         }

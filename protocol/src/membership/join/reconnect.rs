@@ -10,7 +10,12 @@
 //!   an interval. A thousand nodes do not ping one address, and a lone node does not spend its
 //!   intervals on members that are really dead.
 //! - Members that left are never pinged. Nor are those that the application has abandoned.
+//!
+//! A node that receives no packets, as behind a firewall that blocks UDP, repeats each unanswered
+//! ping over a stream. A stream ping can't carry the incarnation, so two push/pulls follow its ack:
+//! the first tells the member that it was declared dead, and the second fetches its refutation.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use rand::RngExt;
@@ -20,7 +25,7 @@ use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::membership::{Membership, StreamRequestKind};
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{NodeState, Peer};
 
 /// The maximum number of members that a node pings in one interval.
 const MAX_PINGS: usize = 8;
@@ -90,17 +95,35 @@ impl Membership {
             .collect()
     }
 
-    /// Exchanges states with a failed member that has answered.
-    ///
-    /// Does nothing if the member is alive again. It also does nothing if another such exchange is
-    /// running, since that one may bring back all failed members.
-    pub(crate) fn reconnect_answered(&mut self, member: NodeId, from: &Peer) {
-        let found = self.members.get(member.as_str()).is_some_and(|r| r.state().is_live());
-        if self.local.has_left() || found || self.io.is_exchanging(ExchangePurpose::Reconnect) {
+    /// Repeats an unanswered ping to a former member over a stream, if packets may be blocked.
+    pub(crate) fn repeat_over_stream(
+        &mut self,
+        to: Peer,
+        sequence: u32,
+        purpose: ExchangePurpose,
+        now: Instant,
+    ) {
+        // Over connections, a stream would take the same path as the lost packet.
+        let may_be_blocked = self.receives_no_packets(now) && !self.app.needs_connections();
+        if !may_be_blocked || self.local.has_left() {
             return;
         }
-        let peer = Peer::named(from.addr, member);
-        let kind = StreamRequestKind::PushPull { join: false };
-        self.start_exchange(peer, kind, ExchangePurpose::Reconnect);
+        let former = self.former_member_at(to.addr).map(|known| Arc::clone(known.node));
+        if former.is_some_and(|node| self.allows_stream_ping(&node)) {
+            let kind = StreamRequestKind::Ping { sequence, timeout: self.config.stream_timeout };
+            self.start_exchange(to, kind, purpose);
+        }
+    }
+
+    /// Starts a push/pull with a failed member that has responded.
+    ///
+    /// Does nothing if the member is alive again, or while another reconnect is running, because
+    /// that one may bring back all failed members.
+    pub(crate) fn start_reconnect(&mut self, member: Peer, purpose: ExchangePurpose) {
+        let is_needed =
+            !self.is_live(&member) && !self.io.is_exchanging(ExchangePurpose::Reconnect);
+        if is_needed && !self.local.has_left() {
+            self.start_exchange(member, StreamRequestKind::PushPull { join: false }, purpose);
+        }
     }
 }

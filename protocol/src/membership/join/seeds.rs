@@ -10,14 +10,16 @@
 //!   key or certificate identifies the cluster.
 //! - A seed that has left rejects the join.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
+use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::probe::pings::Purpose;
-use crate::membership::table::members::seeded_rng;
+use crate::membership::table::members::{Known, seeded_rng};
 use crate::membership::{AddressFault, Event, Membership};
 use crate::node::{Peer, canonical};
 
@@ -91,8 +93,7 @@ impl Membership {
             }
 
             let addr = canonical(seed.addr);
-            let former = self.members.gone().filter(|known| known.node.addr == addr);
-            match former.max_by_key(|known| (known.since, known.node.id.as_str())) {
+            match self.former_member_at(addr) {
                 // The application has called `stop_reconnecting` for the member at this address.
                 Some(former) if former.is_abandoned => {}
                 Some(former) => {
@@ -111,6 +112,21 @@ impl Membership {
                 None => self.join_seed(seed),
             }
         }
+    }
+
+    /// Returns the dead or left member that had this address last.
+    pub(super) fn former_member_at(&self, addr: SocketAddr) -> Option<Known<'_>> {
+        let former = self.members.gone().filter(|known| known.node.addr == addr);
+        former.max_by_key(|known| (known.since, known.node.id.as_str()))
+    }
+
+    /// Joins a seed that only streams reach. Since no packet can ask it to refute its death, it
+    /// also gets a notice over a stream.
+    pub(crate) fn seed_answered_over_stream(&mut self, seed: Peer) {
+        if let Some(former) = self.former_member_at(seed.addr) {
+            self.start_reconnect(Peer::of(former.node), ExchangePurpose::DeathNotice);
+        }
+        self.join_seed(seed);
     }
 
     pub(crate) fn join_seed(&mut self, seed: Peer) {

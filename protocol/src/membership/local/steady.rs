@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::membership::Membership;
 use crate::membership::probe::isolation::SMALL_CLUSTER;
 use crate::membership::table::members::Record;
+use crate::membership::table::transition::is_other_run;
 use crate::node::{Node, NodeState};
 use crate::observe::Finding;
 
@@ -30,6 +31,8 @@ const PERIOD: Duration = Duration::from_secs(600);
 const MARK_TIME: Duration = Duration::from_secs(300);
 /// Refutations within this time count once, since the end of one partition can cause several.
 const ONE_INCIDENT: Duration = Duration::from_secs(10);
+/// How many probe intervals a reunion lasts after its last return, if only streams get through.
+const REUNION_PROBES_WITHOUT_PACKETS: u32 = 10;
 const MAX_COUNTED: usize = 16;
 
 /// The side of a partition on which this node was.
@@ -171,6 +174,10 @@ impl Membership {
         if !self.local.steadiness.reunion.as_ref().is_some_and(is_same_partition) {
             self.assign_side(now);
             self.local.steadiness.reunion = None;
+            // The other side has probably declared this node dead, and no packet will say so.
+            if self.receives_no_packets(now) && self.verifies_deaths() {
+                self.renew(self.local.incarnation(), now);
+            }
         }
 
         let first =
@@ -179,6 +186,15 @@ impl Membership {
         reunion.missing_since = reunion.missing_since.min(since);
         reunion.last_return = now;
         reunion.members += 1;
+    }
+
+    /// Returns whether a reunion is in progress and had already begun at `time`.
+    pub(crate) fn is_in_current_reunion(&self, time: Instant, now: Instant) -> bool {
+        // Without packets, refutations only spread with the syncs that follow probes.
+        let probes = if self.receives_no_packets(now) { REUNION_PROBES_WITHOUT_PACKETS } else { 0 };
+        let longest_gap = ONE_INCIDENT.max(self.config.probe_interval * probes);
+        let reunion = self.local.steadiness.reunion.as_ref();
+        reunion.is_some_and(|it| it.first_return <= time && now < it.last_return + longest_gap)
     }
 
     /// Returns since when this process is suspect or dead.
@@ -190,7 +206,8 @@ impl Membership {
                 (&reaped.node, reaped.state, reaped.since, &reaped.death)
             }
         };
-        let is_same_process = known.addr == node.addr && known.run_id() == node.run_id();
+        // In a mixed cluster, either record may have lost its run id.
+        let is_same_process = known.addr == node.addr && !is_other_run(known, node.run_id());
         if !is_same_process || !matches!(state, NodeState::Suspect | NodeState::Dead) {
             return None;
         }
@@ -230,11 +247,10 @@ impl Membership {
     /// Applies a reunion, and clears the mark when its time is over.
     pub(crate) fn check_steady(&mut self, now: Instant) {
         self.assign_side(now);
-        let steadiness = &mut self.local.steadiness;
-        if steadiness.reunion.as_ref().is_some_and(|it| it.last_return + ONE_INCIDENT <= now) {
-            steadiness.reunion = None;
+        if !self.is_in_current_reunion(now, now) {
+            self.local.steadiness.reunion = None;
         }
-        if steadiness.update_mark(now) {
+        if self.local.steadiness.update_mark(now) {
             self.announce_extensions(now);
         }
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Prober;
+use crate::membership::io::exchange::Purpose as StreamPurpose;
 use crate::membership::io::outgoing::Outgoing;
 use crate::membership::timer::{Timer, TimerKey, Timers};
 use crate::membership::{Event, Membership, OperationId};
@@ -229,7 +230,9 @@ impl Membership {
                 let rtt = Some(now.saturating_duration_since(sent_at));
                 self.io.push_event(Event::PingDone { id, rtt });
             }
-            Purpose::Reconnect { member } => self.reconnect_answered(member, from),
+            Purpose::Reconnect { member } => {
+                self.start_reconnect(Peer::named(from.addr, member), StreamPurpose::Reconnect);
+            }
             Purpose::AskToRefute => {}
             Purpose::Verify => {
                 self.verification_answered(&pending.target);
@@ -280,12 +283,21 @@ impl Membership {
             Purpose::Manual { id, .. } => {
                 self.io.push_event(Event::PingDone { id, rtt: None });
             }
+            Purpose::Reconnect { .. } => {
+                self.repeat_over_stream(
+                    pending.target,
+                    sequence,
+                    StreamPurpose::ReconnectPing,
+                    now,
+                );
+            }
+            Purpose::Seed => {
+                self.repeat_over_stream(pending.target, sequence, StreamPurpose::SeedPing, now);
+            }
             Purpose::Relay { .. }
-            | Purpose::Reconnect { .. }
             | Purpose::AskToRefute
             | Purpose::Verify
             | Purpose::Contact
-            | Purpose::Seed
             | Purpose::Twin
             | Purpose::LifeSign { .. } => {}
             Purpose::Owner { claim, left } => {

@@ -7,6 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::table::stale::Via;
 use crate::membership::table::transition::is_other_run;
 use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Alive, Dead, Suspect};
@@ -43,6 +44,8 @@ pub(crate) struct Merge {
     peer: Peer,
     /// The sender's name, as the state gives it.
     from: Option<NodeId>,
+    /// The member that is held responsible for the state's suspicions and deaths.
+    reporter: Option<NodeId>,
     /// Whether the transport has verified the peer's name. If not, it is the name that this node
     /// asked for.
     verified: bool,
@@ -82,6 +85,7 @@ impl Membership {
         let from = (state.from.clone().or_else(|| peer.name.clone()))
             .or_else(|| name_at(&peer, &state.nodes).cloned());
         self.repeat_move(from.as_ref(), &state.nodes);
+        let reporter = from.clone().or_else(|| self.cut_off_member_at(&peer, &state.nodes, now));
 
         let incarnation = self.local.incarnation();
         // A quiet merge relies on delta sync to repair the tables that lack a record.
@@ -94,6 +98,7 @@ impl Membership {
             incarnation,
             peer,
             from,
+            reporter,
             verified,
             records: state.nodes.into(),
             user_state: state.user_state,
@@ -126,7 +131,9 @@ impl Membership {
                 self.local.catch_up(&record);
             }
             let is_quiet = merge.is_quiet && self.members.position(&node.id).is_none();
-            self.merge_record(&record, now);
+            if !self.redirect_stale_record(&record, merge.reporter.as_ref(), now) {
+                self.merge_record(&record, now);
+            }
             // The cluster has the seed's records already, so this node does not gossip them.
             if is_quiet {
                 self.gossip.remove_update(&node.id);
@@ -151,6 +158,36 @@ impl Membership {
         } else {
             self.sync.merge_due = Some(now);
         }
+    }
+
+    /// Returns a cut-off member on the peer's host. An inbound push/pull in Go's format has no
+    /// sender name and comes from an ephemeral port, so only its IP address identifies it.
+    fn cut_off_member_at(
+        &self,
+        peer: &Peer,
+        nodes: &[RemoteRecord],
+        now: Instant,
+    ) -> Option<NodeId> {
+        let ip = canonical(peer.addr).ip();
+        (nodes.iter())
+            .filter(|record| record.state == NodeState::Alive && record.node.addr.ip() == ip)
+            .find(|record| self.was_cut_off(&record.node.id, now))
+            .map(|record| record.node.id.clone())
+    }
+
+    /// Handles a record that is a [stale](crate::membership::table::stale) report, and returns
+    /// whether it was one. `merge_record` can't tell, because it reports in this node's name.
+    fn redirect_stale_record(
+        &mut self,
+        record: &RemoteRecord,
+        reporter: Option<&NodeId>,
+        now: Instant,
+    ) -> bool {
+        let (Some(from), NodeState::Suspect | NodeState::Dead) = (reporter, record.state) else {
+            return false;
+        };
+        let report = Suspect { incarnation: record.incarnation, node: &record.node.id, from };
+        self.redirect_stale_report(&report, Via::Merge, now)
     }
 
     /// Forwards a record from the seed's table when its announcement arrives by gossip. Gossip

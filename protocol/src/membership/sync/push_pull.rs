@@ -27,6 +27,7 @@ use std::time::Instant;
 use super::merge::{Origin, name_at};
 use crate::error::ExchangeError;
 use crate::membership::io::exchange::{Purpose, StreamRequestKind};
+use crate::membership::table::members::Known;
 use crate::membership::timer::Timer;
 use crate::membership::{Membership, scale};
 use crate::node::{Node, NodeState, Peer, Versions};
@@ -41,12 +42,15 @@ impl Membership {
     ///
     /// A node that has left returns its own record only.
     pub fn local_state(&self) -> Vec<SnapshotRecord> {
-        (self.members.iter())
-            .filter(|record| !self.local.has_left() || record.id == *self.local.id())
-            .map(|record| SnapshotRecord {
-                node: Arc::clone(&record.node),
-                incarnation: record.incarnation(),
-                state: record.state(),
+        // A reaped member can only refute its death if the notice includes its tombstone.
+        let notified = self.io.exchanging_with(Purpose::DeathNotice);
+        let tombstones = notified.filter_map(|it| self.members.known(it)).filter(|it| it.is_reaped);
+        (self.members.iter().map(Known::from).chain(tombstones))
+            .filter(|known| !self.local.has_left() || self.is_self(&known.node.id))
+            .map(|Known { node, incarnation, state, .. }| SnapshotRecord {
+                node: Arc::clone(node),
+                incarnation,
+                state,
             })
             .collect()
     }

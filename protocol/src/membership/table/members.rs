@@ -49,6 +49,8 @@ pub(crate) struct Record {
     pub(crate) sends_digest: Option<bool>,
     /// How often the member was asked for the extensions of this incarnation.
     pub(crate) extension_requests: u8,
+    /// Whether this node has sent the member a [stale](super::stale) report at this incarnation.
+    pub(super) got_stale_report: bool,
     /// The result of the last check of the member's address. The check starts when another node
     /// claims the name.
     pub(crate) tenancy: Tenancy,
@@ -80,6 +82,7 @@ impl Record {
             native: false,
             sends_digest: None,
             extension_requests: 0,
+            got_stale_report: false,
             tenancy: Tenancy::Unchecked,
             shares_address: false,
             is_unforwarded: false,
@@ -474,6 +477,7 @@ impl Members {
         }
         record.incarnation = incarnation;
         record.extension_requests = 0;
+        record.got_stale_report = false;
     }
 
     /// Moves the dead and left members that `expired` accepts to the tombstones. Returns their

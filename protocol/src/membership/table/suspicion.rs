@@ -20,6 +20,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::stale::Via;
 use super::verify::Verification;
 use crate::membership::event::FailedProbe;
 use crate::membership::scale::{ln, log10};
@@ -157,6 +158,9 @@ impl Membership {
         let Some(position) = self.reported_member(suspect.node, suspect.incarnation, now) else {
             return;
         };
+        if self.redirect_stale_report(suspect, Via::Gossip, now) {
+            return;
+        }
         let record = self.members.at(position);
         if record.suspicion.is_some() {
             return self.confirm_suspicion(position, suspect, probe, now);

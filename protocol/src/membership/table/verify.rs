@@ -122,6 +122,7 @@ impl Membership {
 
         let Dead { incarnation, node, from } = *dead;
         if self.members.at(position).suspicion.is_none() {
+            // A stale report starts no suspicion, so the steps below do nothing for it.
             self.suspect(&Suspect { incarnation, node, from }, None, now);
             self.send_suspicion_to_member(position);
         }

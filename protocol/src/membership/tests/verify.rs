@@ -110,3 +110,24 @@ fn a_new_process_can_take_the_name_during_the_verification() {
         matches!(&one.events()[..], [Event::Gone(_), Event::Joined(new)] if new.addr() == addr(9))
     );
 }
+
+#[test]
+fn a_stale_report_goes_to_its_subject_once_and_the_reporter_is_trusted_again_later() {
+    let mut one = SingleNode::with_members(Config { probe_interval: secs(0), ..quiet() }, 2);
+    one.receive(2, &[crashed("n1", 1, "n2")]);
+    one.advance(secs(5));
+    one.receive(1, &[Message::Alive(alive("n1", 1, 2))]);
+    one.sent();
+
+    for _ in 0..10 {
+        one.receive(1, &[suspect("n2", 1, "n1"), dead("n2", 1, "n1")]);
+    }
+    one.advance(secs(10));
+    assert_eq!(one.state(2), Some(NodeState::Alive));
+    let mut reports = one.sent();
+    reports.retain(|sent| sent.kinds().contains(&MessageKind::Suspect));
+    assert_eq!(reports.iter().map(Sent::to_name).collect::<Vec<_>>(), ["n2"]);
+
+    one.receive(1, &[suspect("n2", 1, "n1")]);
+    assert_eq!(one.state(2), Some(NodeState::Suspect));
+}

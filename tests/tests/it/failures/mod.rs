@@ -10,5 +10,6 @@ mod large_clusters;
 mod partitions;
 mod pause;
 mod restarts;
+mod reunions;
 mod steady;
 mod stress;
