@@ -14,7 +14,7 @@ const REFUTATIONS: usize = 3;
 const FEWEST_MEMBERS_FOR_MARK: usize = 4;
 
 pub(super) fn check(sample: &Sample<'_>) {
-    let Some((step, fault)) = only_fault(sample) else { return };
+    let Some((step, fault)) = only_fault(sample, sample.now) else { return };
     let is_cut_off = |view: &&View| fault.to == Slots::one(view.process.slot);
     let Some(victim) = sample.views.iter().find(is_cut_off) else { return };
     if fault.from != fault.to.others() {
@@ -31,11 +31,14 @@ pub(super) fn check(sample: &Sample<'_>) {
     }
 }
 
-/// Returns the link fault that is active, if nothing else has disturbed the cluster.
-fn only_fault<'a>(sample: &'a Sample<'_>) -> Option<(&'a Step, LinkFault)> {
+/// Returns the link fault that was active at this time, if nothing else has disturbed the cluster.
+pub(super) fn only_fault<'a>(
+    sample: &'a Sample<'_>,
+    at: Duration,
+) -> Option<(&'a Step, LinkFault)> {
     let scenario = &sample.world.scenario;
     let (step, fault) = scenario.steps.iter().find_map(|step| match step.action {
-        Action::Link(fault) if step.is_active(sample.now) => Some((step, fault)),
+        Action::Link(fault) if step.is_active(at) => Some((step, fault)),
         _ => None,
     })?;
 

@@ -18,6 +18,7 @@ pub(crate) mod health;
 pub(crate) mod keys;
 mod limits;
 mod members;
+pub(crate) mod reunion;
 mod sample;
 mod schedule;
 pub(crate) mod state;
@@ -71,6 +72,9 @@ pub(crate) enum Promise {
     /// A node does not remove a member that was within its reach for the whole maximum suspicion
     /// timeout.
     NoWrongDeath,
+    /// When a partition ends in an otherwise calm cluster, no node suspects a member that was on
+    /// its own side. The partition must have lasted until the sides suspected each other.
+    OwnSideStaysAlive,
     /// Nodes that reach a common seed list each other. If the seed has changed its name, they need
     /// a label or a key.
     OneCluster,
@@ -195,6 +199,7 @@ pub(crate) struct Checks {
     history: RefCell<History>,
     violations: RefCell<Vec<Violation>>,
     pub(crate) members: members::Removals,
+    pub(crate) reunion: reunion::Suspicions,
     state: state::Lags,
     pub(crate) calls: calls::Ledger,
     pub(crate) broadcasts: broadcasts::Ledger,
@@ -210,6 +215,7 @@ impl Checks {
             history: RefCell::default(),
             violations: RefCell::default(),
             members: members::Removals::default(),
+            reunion: reunion::Suspicions::default(),
             state: state::Lags::default(),
             calls: calls::Ledger::default(),
             broadcasts: broadcasts::Ledger::default(),
@@ -265,6 +271,7 @@ pub(crate) async fn watch(world: Rc<World>) {
         let sample = Sample::take(&world);
         members::check(&sample);
         cut_off::check(&sample);
+        reunion::check(&sample);
         state::check(&sample);
         calls::check(&sample);
         broadcasts::check(&sample);

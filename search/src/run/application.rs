@@ -72,8 +72,10 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
             "{process}: {name}@{ip} {verb}, incarnation {}{by}",
             member.incarnation
         ));
-        if matches!(event, Event::Left(_)) {
-            world.checks.members.note_removal(&process, member, world.now());
+        match event {
+            Event::Left(_) => world.checks.members.note_removal(&process, member, world.now()),
+            Event::Suspected(_) => world.checks.reunion.note_suspicion(&process, member),
+            _ => {}
         }
     }
 }

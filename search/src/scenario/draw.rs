@@ -121,6 +121,8 @@ impl Scenario {
         }
         if !settings.generates_keys && draw.rng.random_bool(0.25) {
             draw.add_lone_cut();
+        } else if !settings.generates_keys && draw.rng.random_bool(0.33) {
+            draw.add_calm_partition();
         }
         let steps = draw.steps;
         Self::with_steps(seed, settings, steps)
@@ -314,8 +316,7 @@ impl Draw<'_> {
 
     /// After all other steps, one member receives nothing, or its link flaps. It updates its meta.
     fn add_lone_cut(&mut self) {
-        let last_end = self.steps.iter().map(Step::end).max().unwrap_or_default();
-        let at = last_end + self.millis(125_000..=140_000);
+        let at = self.start_when_calm();
         let victim = Slots::one(self.rng.random_range(0..self.settings.members));
 
         let down = self.settings.protocol().probe_interval * 20;
@@ -326,6 +327,22 @@ impl Draw<'_> {
         let fault = LinkFault { effect, from: victim.others(), to: victim, both_ways };
         self.steps.push(Step { number: 0, at, lasts, action: Action::Link(fault) });
         self.add_meta_updates(victim, at, lasts);
+    }
+
+    /// After all other steps, the cluster splits in two.
+    fn add_calm_partition(&mut self) {
+        let at = self.start_when_calm();
+        let lasts = self.settings.protocol().probe_interval * self.rng.random_range(20..=60);
+        // If the stride equals the number of zones, this cuts off one zone.
+        let from: Slots = (0..self.settings.members).step_by(self.pick([2, 3])).collect();
+        let fault = LinkFault { effect: Effect::Cut, from, to: from.others(), both_ways: true };
+        self.steps.push(Step { number: 0, at, lasts, action: Action::Link(fault) });
+    }
+
+    /// Draws a time by which the cluster has recovered from all other steps.
+    fn start_when_calm(&mut self) -> Duration {
+        let last_end = self.steps.iter().map(Step::end).max().unwrap_or_default();
+        last_end + self.millis(125_000..=140_000)
     }
 
     /// All members fail, and the last one returns only after a rotation. Only the files of the

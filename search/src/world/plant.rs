@@ -8,6 +8,8 @@ pub(crate) enum Plant {
     Cut,
     /// The faults of links have no effect, but the seed reports the deaths of a flapping member.
     IgnoredCut,
+    /// A member pauses right after a partition has ended.
+    PauseAtReunion,
     /// A member loses its streams.
     NoStreams,
     /// The links of a member are slower than the scenario says.
