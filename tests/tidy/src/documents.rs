@@ -99,6 +99,26 @@ fn manual_pages() -> Vec<(String, String)> {
     pages
 }
 
+/// Returns why a `guide::` path is broken. `rest` is the text that follows this prefix.
+fn guide_path_error(rest: &str) -> Option<String> {
+    let is_in_path = |it: &char| it.is_alphanumeric() || matches!(it, '_' | '-' | '#');
+    let path: String = rest.chars().take_while(is_in_path).collect();
+    let (page, anchor) = path.split_once('#').unwrap_or((&path, ""));
+    let reason = link_error(&manual().join("README.md"), &format!("{page}.md#{anchor}"))?;
+    Some(format!("guide::{path}: {reason}"))
+}
+
+/// Returns the broken `guide::page#heading` paths in a file, each with its line and reason.
+fn guide_path_errors(file: &Path, text: &str) -> Vec<String> {
+    let mut errors = Vec::new();
+    for (index, line) in text.lines().enumerate() {
+        for error in line.split("guide::").skip(1).filter_map(guide_path_error) {
+            errors.push(format!("{}:{}: {error}", file.display(), index + 1));
+        }
+    }
+    errors
+}
+
 #[test]
 fn links_between_documents_are_valid() {
     let errors_of = |page: PathBuf| link_errors(&page, &fs::read_to_string(&page).unwrap());
@@ -117,6 +137,29 @@ fn broken_links_are_found() {
     assert!(is_broken("[a][wire]\n\n[wire]: WIRE.md"));
     assert!(!is_broken("[a][wire]\n\n[wire]: docs/WIRE.md"));
     assert!(!is_broken("[`a`](docs/WIRE.md#hashicorps-format) and `[b](c)`"));
+}
+
+/// rustdoc checks that the module exists, but ignores the heading.
+#[test]
+fn links_from_rustdoc_to_the_manual_are_valid() {
+    let mut files = all_files("rs");
+    // This file contains broken paths on purpose.
+    files.retain(|file| !file.ends_with(file!()));
+    files.push(manual().join("page_links.txt"));
+
+    let errors_of = |file: PathBuf| guide_path_errors(&file, &fs::read_to_string(&file).unwrap());
+    let errors: Vec<_> = files.into_iter().flat_map(errors_of).collect();
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+#[test]
+fn broken_links_to_the_manual_are_found() {
+    let is_broken = |text| !guide_path_errors(Path::new("lib.rs"), text).is_empty();
+    assert!(is_broken("/// [a](crate::guide::transports#no-such-heading)"));
+    assert!(is_broken("/// [a](guide::transports) and [b](guide::missing)"));
+    assert!(is_broken("//! See `memberlist::guide::missing`."));
+    assert!(!is_broken("/// [a](crate::guide::transports#packet-size)."));
+    assert!(!is_broken("[a]: crate::guide::two_hosts"));
 }
 
 #[test]
