@@ -124,6 +124,10 @@ pub struct Stats {
     /// Started state exchanges, including joins. Go: `tcp.connect`.
     pub push_pulls: u64,
     /// Failed state exchanges.
+    ///
+    /// This grows if a firewall blocks TCP but not UDP. Member state then still arrives after
+    /// `stream_timeout`, provided that it fits in a packet or its owner can open streams. With
+    /// encryption keys, a small reliable message may also arrive, often after the same delay.
     pub push_pulls_failed: u64,
     /// State exchanges that other nodes started.
     pub push_pulls_served: u64,

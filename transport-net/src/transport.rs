@@ -52,6 +52,9 @@ pub type NetStream = TimedStream<TcpStream>;
 ///   streams stay open.
 ///
 /// Call its methods within the tokio runtime in which it was bound.
+///
+/// On Linux, packets are sent from the advertised address if the machine has it. Other systems
+/// choose the source address by route, so bind to the advertised address if the two could differ.
 pub struct NetTransport {
     pub(crate) shared: Arc<Shared>,
 }

@@ -46,6 +46,17 @@ const LISTEN_BACKLOG: i32 = 1024;
 ///   three round trips if these take longer.
 ///
 /// Call its methods within the tokio runtime in which it was bound.
+///
+/// # NAT and proxies
+///
+/// Every member needs a unique advertised address, even if no peer can dial it. If two nodes behind
+/// different NATs have the same private address, change the port or `advertise_addr` on one of
+/// them. A node reconnects when its NAT changes the public address.
+///
+/// If a proxy's idle timeout is below the 25 s keepalive interval, crash detection loses its
+/// connections and reopens them after 1 s. A sidecar whose member has crashed accepts connections
+/// and closes them at once. That doesn't count as a crash, because proxies also close connections
+/// while reloading their configuration.
 pub struct TcpTransport {
     pub(crate) endpoint: Endpoint,
     local: SocketAddr,

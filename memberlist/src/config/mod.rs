@@ -233,6 +233,9 @@ pub struct Encryption {
     ///
     /// A host with one of them gets the cluster's current key when it joins, and so needs no
     /// `keyring_file`. A second one serves to replace the first. They need the native wire format.
+    ///
+    /// Members list a host only once it has the current key, so they can call it immediately.
+    /// Groups that have rotated separately also use the join key to merge again.
     pub join_keys: Vec<SecretKey>,
     /// The file from which the node reloads its `join_keys` each second. Default: none.
     ///
@@ -245,6 +248,15 @@ pub struct Encryption {
     /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The
     /// node needs [`join_keys`](Self::join_keys) or a [`keyring_file`](Self::keyring_file) that it
     /// can write, and a wire format other than HashiCorp's.
+    ///
+    /// With a join key, the first key is replaced after 2 minutes or a quarter of the interval,
+    /// whichever is shorter, even if it came from a keyring file. A lone node skips this early
+    /// rotation, because each one would create its own key and a keyring holds only 64.
+    ///
+    /// Members check every 5 s whether a rotation or removal is due. Among those that find it due,
+    /// the one with the lowest name performs it, and reports any blocking hosts in its log and
+    /// health report. If groups with different primary keys merge, they converge on one key within
+    /// five minutes.
     pub rotate_every: Option<Duration>,
     /// How long a scheduled rotation keeps the previous key. Default: a day, or half of
     /// [`rotate_every`](Self::rotate_every) if that is shorter.
@@ -280,6 +292,10 @@ impl Encryption {
     ///
     /// The file has one key in base64 on each line, or the format of a
     /// [keyring file](Self::from_file). It may be read-only.
+    ///
+    /// `#` starts a comment that runs to the end of the line, and a file with only comments counts
+    /// as empty. The JSON format doesn't allow a trailing comma. If the node also has a keyring
+    /// file, the two must be separate files.
     ///
     /// # Errors
     /// Fails if the file cannot be read, or has no keys.

@@ -30,6 +30,8 @@ const RETURN_GRACE: Duration = Duration::from_secs(20);
 /// - No member has pinged the node for that time, and its former address is available again. The
 ///   node then returns to that address.
 /// - The node has no members, and the machine gets an address of a preferred kind.
+///
+/// Go nodes report an address change as a leave followed by a join.
 #[derive(Debug)]
 pub struct AdvertisedAddr {
     bound: Local,
