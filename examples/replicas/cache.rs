@@ -8,6 +8,8 @@
 //!   unless its pulls from all three holders fail.
 //! - An answer may have 20 MiB and take 1 s. Pull a larger cache in pages, and only if the member
 //!   has gained keys.
+//!
+//! A cluster's first member sets `read`, and starts serving reads, 2 s after it starts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

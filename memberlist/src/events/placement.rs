@@ -23,6 +23,9 @@ use super::hub::Hub;
 /// most a third of the candidates, rounded down, because a bad network marks healthy members too.
 /// If more are not steady, it omits those with the lowest names.
 ///
+/// If a member fails at regular intervals, its keys move at most six times in ten minutes, or seven
+/// if it fails again just after becoming steady.
+///
 /// Nodes with the same candidates compute the same owners, on all platforms and in all releases.
 /// Clones are cheap.
 #[derive(Clone, Debug)]

@@ -104,6 +104,9 @@ impl<T: Transport> Memberlist<T> {
     /// A batch is never split between two lists. A slow reader skips versions, but always reaches
     /// the latest one.
     ///
+    /// When a member leaves, an active watch receives its final values before the deletions, unless
+    /// that member's [`leave`](Self::leave) times out first.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -163,6 +163,9 @@ impl<T: Transport> Memberlist<T> {
     /// its seed had at the join. So if the seed has just joined too, and still lacks some maps, the
     /// wait can end without those maps.
     ///
+    /// The node also settles if it has no room for a map or can't load one. Check
+    /// [`health`](Self::health) to find out whether any are missing.
+    ///
     /// A node without other members never settles. If no member can compare lists, as in Go's
     /// format or without `delta_sync`, the list must stay unchanged for about six gossip intervals
     /// instead. In a mixed cluster, a member can compare lists once it has exchanged a ping with

@@ -102,6 +102,8 @@ where
 /// The transports must use TCP or UDP, on the port of an advertised loopback address. The runtime
 /// needs I/O, and its clock must not be paused.
 ///
+/// If this hangs, look for a read loop that never yields to the runtime.
+///
 /// # Panics
 /// Panics if the transport fails a check, or advertises another address than a loopback address.
 pub async fn check_middleboxes<T, F>(make: F)

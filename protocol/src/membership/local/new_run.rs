@@ -3,6 +3,9 @@
 //! Such a process uses versions and counters for a second time, and members drop them as
 //! repetitions. It detects this when a member has a number of its run that it has not used yet: a
 //! version of its map, or the counter of a stamp.
+//!
+//! Without encryption, the rollback goes unnoticed if the map reaches its previous version number
+//! again before the node's first exchange with a member.
 
 use std::time::Instant;
 
