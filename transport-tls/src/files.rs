@@ -56,6 +56,10 @@ impl TlsFiles {
     /// Names a file with revocation lists of the CAs: one in DER, or any number in PEM.
     ///
     /// A CA without a list has revoked nothing. A list stays in force after its `nextUpdate`.
+    ///
+    /// A list applies to the key that signed it, so two CAs can share a subject. A list signed by
+    /// an unknown CA causes a warning on each load, and affects only peers that present that CA as
+    /// an intermediate.
     #[must_use]
     pub fn with_crl(mut self, crl: impl Into<PathBuf>) -> Self {
         self.paths.truncate(3);

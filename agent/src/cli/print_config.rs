@@ -1,4 +1,6 @@
 //! Prints the resulting settings as a settings file.
+//!
+//! Key files are loaded as they are at startup, so a missing keyring file is created.
 
 use std::io::Write;
 use std::path::Path;

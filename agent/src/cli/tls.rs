@@ -1,4 +1,9 @@
 //! The flags for certificates.
+//!
+//! If `--tls-cert`, `--tls-key` and `--tls-ca` override a directory from the configuration file,
+//! its `ca.crl` still applies unless `--tls-crl` is given. An empty or unreadable list there
+//! prevents startup. If the directory itself can't be opened, the agent warns and starts without
+//! the list.
 
 use std::path::PathBuf;
 

@@ -82,6 +82,8 @@ pub struct TransportConfig {
     pub bind_addr: SocketAddr,
     /// The address at which other nodes reach this node. Default `None`: [an address of this
     /// machine](crate::guide::transports#the-default-advertise-address).
+    ///
+    /// In a configuration file, an address without a port uses the bound port.
     pub advertise_addr: Option<SocketAddr>,
     /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other
     /// transports always show crashes.

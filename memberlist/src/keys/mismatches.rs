@@ -2,6 +2,9 @@
 //!
 //! A host that restarts has old keys for a few round trips, which needs no action. So the log and
 //! `health` report a mismatch only if no transfer of a key resolves it in time.
+//!
+//! The delay is half of `protocol.stream_timeout`, and applies only with a join key or a keyring
+//! file. A rejected join is always reported immediately.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

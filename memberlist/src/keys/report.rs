@@ -142,6 +142,8 @@ pub struct KeyReport {
     pub expiring: BTreeMap<Fingerprint, Duration>,
     /// The members whose keyring file would undo a rotation. Only [`list`](crate::Keys::list) fills
     /// this field and the next.
+    ///
+    /// A file is stale if it contains a removed key, or if its first key is in a grace period.
     pub stale: Vec<NodeId>,
     /// Why an automatic rotation or removal is overdue. The text names the members that block it.
     pub overdue: Option<String>,
@@ -284,6 +286,9 @@ pub enum KeysError {
     /// They get the primary key when they return. Then repeat the step. If they are gone for good,
     /// [give them up](crate::Keys::give_up). If the key is stolen, use
     /// [`forced`](crate::Keys::forced).
+    ///
+    /// If no member knows which keys an unreachable seed had, the two oldest replaced keys are
+    /// kept.
     #[error(
         "{}kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
          with `keys rotate`. The live members already use the new key. For a member that is gone for good, run \
