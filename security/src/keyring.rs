@@ -26,6 +26,11 @@ use crate::key::{Fingerprint, KeySize, SecretKey};
 ///
 /// A message that no key opens costs one attempt for each key. So this also limits the work that a
 /// packet from outside the cluster can cause.
+///
+/// Because a schedule also rotates by message count, a cluster fills its keyrings at about 780,000
+/// messages per second with a one-day grace period, or 110,000 with a week. They also fill up if
+/// about 60 groups that rotated separately merge within one grace period, which locks out any
+/// further hosts.
 pub const MAX_KEYS: usize = 64;
 
 /// The number of messages sealed under one key by this process after which the caller gets a

@@ -50,6 +50,8 @@ pub struct TcpConfig {
     /// Half of the process's limit of file descriptors applies if that is less. At the limit, a new
     /// connection closes the one that was unused for the longest time. The same happens when the
     /// process has no free descriptor.
+    ///
+    /// Inbound connections without a certificate or an accepted packet are closed first.
     pub max_connections: usize,
 
     /// The maximum number of connections for packets that one IP address may open to this node.

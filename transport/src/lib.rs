@@ -128,8 +128,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for S {}
 
 /// Carries packets and streams between nodes.
 ///
-/// The first seven methods are required. The others have defaults, and later releases may add more.
-/// So a transport that wraps another one implements [`Wrapper`] instead, which forwards them all.
+/// The first seven methods are required, and the rest have defaults. To wrap another transport,
+/// implement [`Wrapper`] instead, which forwards every method that you don't override.
 ///
 /// # Contract
 ///

@@ -39,10 +39,22 @@ pub enum WireFormat {
     #[default]
     Native,
     /// The format of HashiCorp's Go `memberlist`, which Serf, Consul and Nomad use for gossip.
+    ///
+    /// A busy seed can't ask for a retry in this format, so a join queues for up to a third of
+    /// `stream_timeout` and then fails.
     Hashicorp,
     /// Both formats, to replace the nodes of a Go cluster one by one.
     ///
     /// A peer gets Go's format until it shows that it reads the native one.
+    ///
+    /// A node accepts a member's state only once it knows that member's run id. Joins in this
+    /// format carry no run ids, and Go nodes strip them from the updates they forward, so member
+    /// state can arrive late. If a Go node takes over a member's name, the old state can linger for
+    /// five minutes.
+    ///
+    /// Go nodes strip the run id from leave messages too. If one is paused while all other members
+    /// leave and restart, it can spread their old leave messages. They are then listed as left
+    /// until they refute, usually within a second.
     Mixed,
 }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 /// The number of Lamport times that are stored.
 const TIMES: u64 = 512;
 /// The maximum size of all stored items in bytes. A normal pool stays far below it.
+///
+/// An event or query that doesn't fit is dropped, as is one older than the stored times.
 const MAX_BYTES: usize = 4 << 20;
 
 /// The decision about a received item.

@@ -2,6 +2,9 @@
 //!
 //! An option without an equivalent causes a warning. It causes an error if the agent would
 //! otherwise listen at further addresses, or form a pool of its own.
+//!
+//! As in Serf, an empty, zero or `false` value counts as unset. The exceptions are
+//! `leave_on_terminate` and `rejoin_after_leave`, for which `false` causes a warning.
 
 use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs};

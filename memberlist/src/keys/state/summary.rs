@@ -13,6 +13,8 @@ use super::given_up::GivenUp;
 use super::names::{name_from_hex, name_to_hex};
 
 /// The number of records that a node stores. With a daily rotation, they cover almost three years.
+///
+/// Once a key's record is evicted, a host with a join key can bring that key back.
 pub(super) const MAX_RECORDS: usize = 1024;
 /// The maximum number of names of each kind.
 pub(crate) const MAX_NAMES: usize = 256;

@@ -39,6 +39,9 @@ const RECORD_GOSSIP_TIMES: u32 = 4;
 /// The size of a list of all versions that delays no further one. It has room for 35 to 70 members.
 const FREE_LIST_BYTES: usize = 1000;
 /// The delay for each further byte, which limits these lists to about 200 B/s.
+///
+/// While members keep writing, a change that gossip lost waits for the next list, which takes about
+/// 35 s with 300 members.
 const DELAY_PER_LIST_BYTE: Duration = Duration::from_millis(5);
 /// After this time without a change, in multiples of `w`, a different digest shows that a change is
 /// lost.

@@ -26,6 +26,8 @@ const MAX_NON_MEMBERS: usize = 4096;
 const WIDTH: u64 = 4096;
 /// The width of a grown window. At the default rate, it outlasts the wait for the late copy of a
 /// missing broadcast.
+///
+/// A broadcast overtaken by this many from the same sender is dropped as a duplicate.
 const MAX_WIDTH: u64 = 1 << 17;
 /// A window grows only if at least one in this many of its numbers has arrived.
 const MAX_SPARSENESS: u64 = 16;
