@@ -18,7 +18,7 @@ use crate::{
 /// The parts of a transport that a [`Wrapped`] transport changes.
 ///
 /// Each method stands for the method of [`Transport`] with its name, and by default calls it on
-/// `inner`. `Wrapped` forwards all other methods, also those of later releases. So the node keeps
+/// `inner`. `Wrapped` forwards all other methods, including the optional ones, so the node keeps
 /// the keys, the crash detection and the metrics of the inner transport.
 ///
 /// This wrapper counts the bytes that a node sends. With the crate `memberlist`, import the types
