@@ -103,8 +103,8 @@ pub struct Config {
     /// 64 MiB.
     ///
     /// The limit applies once to the protocol, and once to the application's messages and requests.
-    /// So an application that does not read its queue cannot stop the protocol. Messages leave
-    /// 20 MiB of their limit to requests.
+    /// So an application that does not read its queue cannot stop the protocol. 20 MiB of the
+    /// application's limit is reserved for requests.
     ///
     /// Must be at least the size of the largest message, 40 MiB. A message counts while it is read,
     /// while it waits for the application, and while its members wait to be merged. Each member
@@ -236,6 +236,9 @@ pub struct Encryption {
     ///
     /// Members list a host only once it has the current key, so they can call it immediately.
     /// Groups that have rotated separately also use the join key to merge again.
+    ///
+    /// A key that the cluster has removed still works as a join key, but causes a warning because
+    /// it may have been exposed.
     pub join_keys: Vec<SecretKey>,
     /// The file from which the node reloads its `join_keys` each second. Default: none.
     ///
@@ -257,6 +260,9 @@ pub struct Encryption {
     /// the one with the lowest name performs it, and reports any blocking hosts in its log and
     /// health report. If groups with different primary keys merge, they converge on one key within
     /// five minutes.
+    ///
+    /// A rotation or removal also counts as overdue if it runs for more than a minute per 384 live
+    /// members, rounded up to whole minutes.
     pub rotate_every: Option<Duration>,
     /// How long a scheduled rotation keeps the previous key. Default: a day, or half of
     /// [`rotate_every`](Self::rotate_every) if that is shorter.

@@ -202,6 +202,9 @@ impl<T: Transport> Keys<'_, T> {
     /// memory only. If it is restarted with its old key, the others reject it. The log and
     /// [`KeyReport::unsaved`] name such members.
     ///
+    /// Each step retries an unresponsive member for five probe intervals. If the member is suspect
+    /// by then, the step also waits for that suspicion to end.
+    ///
     /// If an earlier rotation is unfinished, this call finishes it instead, and sets
     /// [`KeyReport::resumed`]. It never ends with a key that a [given-up](Self::give_up) member may
     /// have.

@@ -17,6 +17,10 @@ use crate::{Config, TransportConfig};
 /// skipped. Flags for keys, certificates or a label are an error too, since a program would start
 /// without them. Each other flag that would affect the node causes a warning.
 ///
+/// To catch keys pasted in place of a path, a key file path that looks like a random base64 key is
+/// rejected unless the file exists. If it doesn't end in `=`, an existing parent directory other
+/// than `.` or `/` is enough. You can always prefix a relative path with `./`.
+///
 /// A file that several nodes share can omit `name`. The program then sets `config.name` before the
 /// start.
 ///
