@@ -21,7 +21,7 @@ use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::table::members::{Known, seeded_rng};
 use crate::membership::{AddressFault, Event, Membership};
-use crate::node::{Peer, canonical};
+use crate::node::{NodeState, Peer, canonical};
 
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// The number of members of a cluster that check their seeds in each interval, on average.
@@ -123,7 +123,8 @@ impl Membership {
     /// Joins a seed that only streams reach. Since no packet can ask it to refute its death, it
     /// also gets a notice over a stream.
     pub(crate) fn seed_answered_over_stream(&mut self, seed: Peer) {
-        if let Some(former) = self.former_member_at(seed.addr) {
+        let former = self.former_member_at(seed.addr);
+        if let Some(former) = former.filter(|known| known.state == NodeState::Dead) {
             self.start_reconnect(Peer::of(former.node), ExchangePurpose::DeathNotice);
         }
         self.join_seed(seed);

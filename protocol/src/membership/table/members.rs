@@ -41,6 +41,8 @@ pub(crate) struct Record {
     state: NodeState,
     /// When the member entered its state.
     pub(crate) since: Instant,
+    /// When this node last accepted an announcement from the member.
+    pub(super) announced_at: CompactInstant,
     pub(super) suspicion: Option<Box<Suspicion>>,
     pub(crate) death: Option<Arc<Death>>,
     /// Whether the member has shown that it reads the native format.
@@ -77,6 +79,7 @@ impl Record {
             incarnation,
             state,
             since,
+            announced_at: since.into(),
             suspicion: None,
             death: None,
             native: false,

@@ -4,10 +4,10 @@
 //! gossip and syncs carry those reports across, and would make every node suspect neighbours that
 //! it could reach all along.
 //!
-//! A report is therefore *stale* if its subject is alive here and its reporter was cut off from
-//! this node. A stale report changes no member's state and isn't gossiped. It only goes to its
-//! subject, whose refutation corrects the other side. If the report was true after all, the probes
-//! on this side detect the failure as usual.
+//! A report is therefore *stale* if its reporter was cut off from this node while its subject
+//! stayed alive here. A stale report changes no member's state and isn't gossiped. It only goes to
+//! its subject, whose refutation corrects the other side. In case the report is true after all,
+//! this node also probes the subject next.
 //!
 //! A partition of only a few probe intervals ends before this node suspects the whole other side,
 //! so some stale reports still get through. Zones narrow that gap, because two cut-off members
@@ -49,11 +49,21 @@ impl Membership {
         if !would_raise_suspicion || !self.verifies_deaths() {
             return false;
         }
+        // A report about an incarnation from the reunion itself is fresh. The first refutations can
+        // arrive just before the first member returns.
+        let announced_at = Instant::from(record.announced_at);
+        if self.is_in_current_reunion(announced_at + self.config.probe_interval, now) {
+            return false;
+        }
         if !self.was_cut_off(report.from, now) && !self.was_zone_cut_off(report.from, record, now) {
             return false;
         }
         let Ok(reporter) = NodeId::new(report.from) else { return false };
 
+        // Without the ring, this would displace the round's only probe.
+        if self.config.probes_on_ring() {
+            self.prober.prefer(Some(record.id.clone()));
+        }
         if !record.got_stale_report && (via == Via::Merge || self.is_one_of(3.0)) {
             self.members.at_mut(position).got_stale_report = true;
             let disputed = DisputedRecord::Suspect(report.incarnation, reporter);

@@ -200,6 +200,22 @@ async fn a_host_that_is_lost_on_either_side_is_still_removed() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
+async fn a_host_that_is_lost_right_after_its_return_is_suspected_on_both_sides() {
+    let case = Case { members: 15, ..WAN };
+    for seed in 0..4 {
+        let (cluster, mut nodes) = case.start(seed).await;
+        case.partition(&cluster).await;
+        case.until_whole(&nodes.iter().collect::<Vec<_>>(), 45).await;
+
+        let lost = nodes.remove(5);
+        cluster.network().vanish(lost.addr());
+        sleep(7 * SECOND).await;
+        assert!(nodes.iter().all(|node| node.alive_members().len() == 14), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reconnects_heal_a_partition_without_udp() {
     let change = |config: &mut Config| config.seed_check_interval = Duration::ZERO;
     for (cut_seconds, is_lan) in [(300, false), (40, true), (150, true)] {
