@@ -62,6 +62,7 @@ figures! {
     SteadyCpu: PercentOfCore, Less, "idle CPU use per node";
     FirstMemory: Bytes, Less, "memory of a node after the first minute";
     SteadyMemory: Bytes, Less, "idle memory per node";
+    BusyMemory: Bytes, Less, "memory per node with a broadcast every 5 s";
 
     FirstMessage: Seconds, Less, "first message, to 9 members at once";
     FirstRequest: Seconds, Less, "first request, to 9 members at once";

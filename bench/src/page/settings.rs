@@ -31,6 +31,9 @@ pub(super) struct Settings {
     /// The time without direct calls before a further message.
     #[serde(default)]
     pub(super) pause_s: u64,
+    /// How long the encrypted clusters broadcast before their memory is measured again.
+    #[serde(default)]
+    pub(super) busy_s: u64,
     pub(super) join_nodes: Vec<usize>,
     pub(super) partition_nodes: usize,
     pub(super) simulated_members: Vec<usize>,
@@ -60,6 +63,7 @@ impl Settings {
             // With WAN settings, 40 nodes have a push/pull interval of 120 s.
             wan_window_s: 120,
             pause_s: 30,
+            busy_s: 180,
             join_nodes: vec![50, 100, 200, 1000, 2000],
             partition_nodes: 50,
             simulated_members: vec![1000, 10_000],
@@ -82,6 +86,7 @@ impl Settings {
             wan_nodes: 8,
             wan_window_s: 5,
             pause_s: 1,
+            busy_s: 10,
             join_nodes: vec![4, 8],
             partition_nodes: 6,
             simulated_members: vec![20, 100],

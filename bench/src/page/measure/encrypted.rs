@@ -26,7 +26,7 @@ use crate::page::settings::{RUNS, Settings};
 /// The time between the starts of two clusters. It exceeds the usual time of a mass join.
 const STAGGER: Duration = Duration::from_secs(4);
 
-const BROADCASTS: usize = 5;
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
 const BROADCAST_BYTES: usize = 200;
 /// Gossip ends within this time, so a broadcast that has missed a node by then never reaches it.
 const BROADCAST_LIMIT_MS: u64 = 10_000;
@@ -172,7 +172,7 @@ impl<'a> Cluster<'a> {
         let empty = self.worker.usage()?;
         self.join()?;
         self.idle(&empty)?;
-        self.broadcasts()?;
+        self.broadcasts(&empty)?;
         self.single_calls()?;
         self.bursts()?;
         if self.plan.network == Network::Wan {
@@ -227,23 +227,29 @@ impl<'a> Cluster<'a> {
 
         let node_seconds = began.elapsed().as_secs_f64() * self.plan.nodes as f64;
         self.add(Figure::SteadyTraffic, Some((after.bytes - before.bytes) as f64 / node_seconds));
+        self.add_memory(Figure::SteadyMemory, empty)
+    }
 
-        let memory = after.anonymous.saturating_sub(empty.anonymous);
-        self.add(Figure::SteadyMemory, Some(memory as f64 / self.plan.nodes as f64));
+    fn add_memory(&mut self, figure: Figure, empty: &Usage) -> Result<(), String> {
+        let memory = self.worker.usage()?.anonymous.saturating_sub(empty.anonymous);
+        self.add(figure, Some(memory as f64 / self.plan.nodes as f64));
         Ok(())
     }
 
-    fn broadcasts(&mut self) -> Result<(), String> {
+    /// Broadcasts at a steady rate, and measures the latency and the memory that this takes.
+    fn broadcasts(&mut self, empty: &Usage) -> Result<(), String> {
         let mut times_ms = Vec::new();
-        for number in 0..BROADCASTS {
+        let mut next_at = Instant::now();
+        for number in 0..self.plan.settings.busy_s / BROADCAST_INTERVAL.as_secs() {
             // The programs recognise a broadcast by its length.
-            let bytes = BROADCAST_BYTES + number;
+            let bytes = BROADCAST_BYTES + number as usize;
             let answer = self.ask(&Command::Broadcast { bytes, limit_ms: BROADCAST_LIMIT_MS })?;
             times_ms.push(answer.took_ms);
-            sleep(Duration::from_secs(2));
+            next_at += BROADCAST_INTERVAL;
+            sleep(next_at.saturating_duration_since(Instant::now()));
         }
         self.add(Figure::Broadcast, seconds(Spread::of(&times_ms).median));
-        Ok(())
+        self.add_memory(Figure::BusyMemory, empty)
     }
 
     fn has_requests(&self) -> bool {
