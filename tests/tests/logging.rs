@@ -9,6 +9,7 @@ use memberlist::security::Fingerprint;
 use memberlist::{Builder, Bytes, Config, Delegate, Encryption, NodeState};
 use memberlist_tests::cluster::{addr, builder, until_state};
 use memberlist_tests::keys::{key, keyring};
+use memberlist_tests::wait::until_pinged;
 use memberlist_tests::{Cluster, Setup, TestNode, agree};
 use tokio::time::Instant;
 use tracing::field::{Field, Visit};
@@ -511,4 +512,24 @@ fn a_delegate_without_notify_snapshot_warns_of_missed_events() {
     }
     let warnings = log.take(Level::WARN);
     assert!(matches!(&warnings[..], [only] if only.fields == ["missed=7"]), "{warnings:?}");
+}
+
+#[tokio::test]
+async fn a_connection_can_be_followed_from_its_dial_to_its_close() {
+    for setup in [Setup::Quic, Setup::Tcp] {
+        let (log, _guard) = record_log();
+        let cluster = Cluster::new(setup);
+        let nodes = lan_cluster(&cluster, 2).await;
+        until_pinged(&nodes[0], "n1").await;
+        nodes[0].shutdown().await;
+
+        let lines = log.take(Level::DEBUG);
+        for (message, field) in
+            [("dialling", "reason="), ("connected", ""), ("accepted", ""), ("closed", "reason=")]
+        {
+            let line = lines.iter().find(|line| line.message == message).expect(message);
+            let fields = line.fields.join(" ");
+            assert!(fields.contains("peer=") && fields.contains(field), "{setup:?}: {line:?}");
+        }
+    }
 }

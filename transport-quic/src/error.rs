@@ -3,10 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 
-use memberlist_transport::HandshakeRejection;
+use memberlist_transport::pool::LOG_TARGET;
+use memberlist_transport::{HandshakeRejection, canonical_addr};
 use memberlist_transport_tls::ALPN;
 use memberlist_transport_tls::alerts;
 use quinn::{ConnectError, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
+use tracing::debug;
 
 use crate::{TlsError, raw_keys};
 
@@ -100,6 +102,11 @@ impl CloseCode {
     }
 
     pub(crate) fn close(self, quinn: &quinn::Connection) {
+        if quinn.close_reason().is_none() {
+            let peer = canonical_addr(quinn.remote_address());
+            let reason = if self == Self::Closed { "shutting down" } else { self.reason() };
+            debug!(target: LOG_TARGET, %peer, reason, "closed");
+        }
         quinn.close(self.code(), self.reason().as_bytes());
     }
 

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use memberlist_transport::pool::LOG_TARGET;
 use memberlist_transport::{
     EcoString, HandshakeSlot, Source, canonical_addr, concerns_one_peer, descriptors,
 };
@@ -14,6 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tracing::debug;
 
 use crate::connection::PeerFacts;
 use crate::dial::prepare;
@@ -112,7 +114,9 @@ impl Shared {
         remote: Option<SocketAddr>,
         name: Option<EcoString>,
     ) -> bool {
+        let peer = remote.map(tracing::field::display);
         let Some(slot) = self.handshake_slot(remote) else {
+            debug!(target: LOG_TARGET, peer, reason = "too many handshakes", "rejected");
             self.counters.handshakes_dropped_over_limit.add_one();
             return false;
         };
@@ -125,6 +129,7 @@ impl Shared {
                 () = shared.until_closed() => return,
                 greeted = timeout(within, greet(&shared, link, remote, name)) => greeted,
                 () = slot.dropped() => {
+                    debug!(target: LOG_TARGET, peer, reason = "too many handshakes", "rejected");
                     return shared.counters.handshakes_dropped_over_limit.add_one();
                 }
             };
@@ -138,9 +143,14 @@ impl Shared {
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) => {
                     shared.counters.handshakes_failed.add_one();
-                    shared.warn_refused(remote, &alerts::explain(error).to_string());
+                    let reason = alerts::explain(error).to_string();
+                    debug!(target: LOG_TARGET, peer, reason, "handshake failed");
+                    shared.warn_refused(remote, &reason);
                 }
-                Err(_) => shared.counters.handshakes_timed_out.add_one(),
+                Err(_) => {
+                    debug!(target: LOG_TARGET, peer, reason = "timed out", "handshake failed");
+                    shared.counters.handshakes_timed_out.add_one();
+                }
             }
         });
         true
@@ -159,10 +169,12 @@ impl Shared {
     async fn take_connection(self: &Arc<Self>, link: Link, peer: PeerFacts, purpose: Purpose) {
         match purpose {
             Purpose::Packets => {
+                debug!(target: LOG_TARGET, peer = %peer.addr, "accepted");
                 self.counters.connections_accepted.add_one();
                 self.run_connection(link, peer).await;
             }
             Purpose::Stream => {
+                debug!(target: LOG_TARGET, peer = %peer.addr, "stream accepted");
                 let source = Source { addr: peer.addr, authenticated_name: peer.name };
                 self.deliver_stream(link, source);
             }
@@ -177,6 +189,7 @@ impl Shared {
     /// Queues a stream for the caller of `accept_stream`, if there is room.
     pub(crate) fn deliver_stream(self: &Arc<Self>, link: Link, source: Source) {
         let Ok(slot) = Arc::clone(&self.inbound_slots).try_acquire_owned() else {
+            debug!(target: LOG_TARGET, peer = %source.addr, reason = "too many streams", "rejected");
             return self.counters.streams_dropped_over_limit.add_one();
         };
         let stream = self.stream(link, self.config.stream_timeout).holding(slot);

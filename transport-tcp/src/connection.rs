@@ -7,13 +7,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use memberlist_transport::pool::Standing;
+use memberlist_transport::pool::{LOG_TARGET, Standing};
 use memberlist_transport::{EcoString, Share, lock};
 use rustls::pki_types::CertificateDer;
 use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
+use tracing::debug;
 
 use crate::liveness::{Expiry, Liveness};
 use crate::socket::Socket;
@@ -255,11 +256,12 @@ impl Conn {
     }
 
     /// Closes the connection.
-    pub(crate) fn close(&self) {
+    pub(crate) fn close(&self, reason: &str) {
         if self.has_ended.swap(true, Ordering::Relaxed) {
             return;
         }
 
+        debug!(target: LOG_TARGET, peer = %self.peer.addr, reason, "closed");
         lock(&self.wire).say_goodbye(&self.socket);
         self.socket.begin_shutdown();
         self.ended.notify_waiters();
@@ -286,7 +288,16 @@ impl Conn {
     /// Receives until the connection ends, and passes all events to `handle`.
     pub(crate) async fn run(&self, idle_timeout: Duration, handle: impl Fn(Event)) -> End {
         let end = self.receive(idle_timeout, handle).await.unwrap_or_else(End::Failed);
-        self.close();
+        match &end {
+            End::Closed => self.close("closed by the peer"),
+            End::ClosedHere => {}
+            End::Idle if self.is_spare.load(Ordering::Relaxed) => {
+                self.close("replaced by another connection")
+            }
+            End::Idle => self.close("idle"),
+            End::Silent => self.close("the peer stopped responding"),
+            End::Failed(error) => self.close(&error.to_string()),
+        }
         end
     }
 

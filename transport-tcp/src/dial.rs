@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_transport::ip::skip_if_refused;
+use memberlist_transport::pool::LOG_TARGET;
 use memberlist_transport::{Backoff, Destination, OpenError, canonical_addr, descriptors};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tracing::debug;
 
 use crate::connection::{Conn, PeerFacts};
 use crate::error::DialError;
@@ -210,6 +212,8 @@ impl Shared {
         }
 
         let is_replacement = pool.at(to).next().is_some();
+        let reason = if is_replacement { "replacing a connection" } else { "no connection" };
+        debug!(target: LOG_TARGET, peer = %to, name, reason, "dialling");
         let shared = Arc::clone(self);
         let name = name.map(str::to_owned);
         self.runtime.spawn(async move {
@@ -223,10 +227,13 @@ impl Shared {
 
             match connected {
                 Ok((link, peer)) => {
+                    debug!(target: LOG_TARGET, peer = %to, "connected");
                     shared.counters.connections_dialled.add_one();
                     shared.run_connection(link, peer).await;
                 }
                 Err(error) => {
+                    let reason = error.clone().into_io().to_string();
+                    debug!(target: LOG_TARGET, peer = %to, reason, "dial failed");
                     shared.counters.dials_failed.add_one();
                     let mut pool = shared.pool();
                     pool.end_dial(to, Some(error));
@@ -321,6 +328,7 @@ impl Shared {
         name: Option<&str>,
         within: Duration,
     ) -> Result<TcpStream, OpenError> {
+        debug!(target: LOG_TARGET, peer = %to, name, reason = "new stream", "dialling");
         let opening = self.connect_for_stream(to, name, within);
         let opened = tokio::select! {
             biased;
@@ -330,6 +338,7 @@ impl Shared {
 
         let error = match opened {
             Ok(Ok(link)) => {
+                debug!(target: LOG_TARGET, peer = %to, "stream connected");
                 self.counters.streams_opened.add_one();
                 return Ok(self.stream(link, None));
             }
@@ -337,6 +346,7 @@ impl Shared {
             Ok(Err(error)) => OpenError::Io { to, source: error.into_io() },
             Err(_) => OpenError::Timeout { to, timeout: within },
         };
+        debug!(target: LOG_TARGET, peer = %to, reason = error.to_string(), "dial failed");
         self.counters.streams_open_errors.add_one();
         Err(error)
     }

@@ -131,7 +131,7 @@ impl Endpoint {
         self.shared.set_closed();
         self.shared.received.close();
         for conn in self.shared.pool().in_order() {
-            conn.close();
+            conn.close("shutting down");
         }
     }
 }

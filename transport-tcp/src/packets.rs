@@ -4,8 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use memberlist_transport::pool::LOG_TARGET;
 use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source, descriptors};
 use memberlist_transport_tls::alerts;
+use tracing::debug;
 
 use crate::connection::{Conn, End, Event, PeerFacts};
 use crate::error::DialError;
@@ -111,6 +113,8 @@ impl Shared {
     pub(crate) async fn run_connection(self: &Arc<Self>, link: Link, peer: PeerFacts) {
         let conn = Arc::new(Conn::new(link, peer, self.network.advertise_addr()));
         if !self.admit(&conn) {
+            let reason = "too many connections from this host";
+            debug!(target: LOG_TARGET, peer = %conn.peer.addr, reason, "rejected");
             return self.counters.connections_refused_over_limit.add_one();
         }
 
@@ -153,7 +157,7 @@ impl Shared {
         }
         // A closed transport has closed its other connections, and would miss this one.
         if self.is_closed() {
-            conn.close();
+            conn.close("shutting down");
         }
 
         self.release_pending(&mut pool, addr);
@@ -166,7 +170,7 @@ impl Shared {
 
     pub(crate) fn evict(&self, conn: &Conn) {
         self.counters.connections_evicted.add_one();
-        conn.close();
+        conn.close("evicted");
     }
 
     /// Closes the least needed connection if the error shows that no descriptor is free. Returns

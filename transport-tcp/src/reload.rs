@@ -57,7 +57,7 @@ async fn replace_before(weak: Weak<Shared>, generation: u64) {
     let Some(shared) = weak.upgrade() else { return };
     for conn in shared.connections_before(generation) {
         if !shared.is_still_valid(&conn) {
-            conn.close();
+            conn.close("the certificates have changed");
         }
     }
 }
@@ -103,7 +103,7 @@ impl Shared {
         if self.certificates().reject(&conn.certificates(), conn.peer.dialled) {
             self.counters.connections_revoked.add_one();
             self.warn_refused(Some(conn.peer.addr), "the certificate is no longer valid here");
-            conn.close();
+            conn.close("the peer's certificate is no longer valid");
         }
     }
 

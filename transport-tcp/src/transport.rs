@@ -184,7 +184,7 @@ impl Transport for TcpTransport {
             // Peers link these connections to the old address, which the machine may have lost.
             let mut pool = self.endpoint.shared.pool();
             for conn in pool.all() {
-                conn.close();
+                conn.close("this node's address has changed");
             }
             pool.clear_backoffs();
         }

@@ -67,7 +67,7 @@ pub use handshakes::{HandshakeSlot, Handshakes};
 pub use lock::lock;
 pub use network_error::concerns_one_peer;
 #[doc(hidden)]
-pub use network_error::{concerns_one_packet, is_send_queue_full};
+pub use network_error::{MtuTooSmall, concerns_one_packet, exceeds_mtu, is_send_queue_full};
 pub use packet_queue::{MAX_PACKET_BYTES, PacketQueue, Share};
 #[doc(hidden)]
 pub use rate_limit::RateLimit;

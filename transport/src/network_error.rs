@@ -65,6 +65,30 @@ pub fn is_send_queue_full(error: &io::Error) -> bool {
     error.raw_os_error() == Some(code)
 }
 
+/// Returns whether a send failed because the datagram exceeds the MTU.
+pub fn exceeds_mtu(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    let code = libc::EMSGSIZE;
+    // WSAEMSGSIZE
+    #[cfg(not(unix))]
+    let code = 10040;
+    error.raw_os_error() == Some(code)
+}
+
+/// The cause of an [`io::Error`] if the operating system refuses QUIC's minimum datagram size.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the MTU is too small for QUIC; raise it to at least 1,280 bytes, or use the TCP transport"
+)]
+pub struct MtuTooSmall;
+
+impl MtuTooSmall {
+    /// Returns whether `error` wraps this type.
+    pub fn is_cause_of(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Self>())
+    }
+}
+
 #[cfg(all(test, any(target_os = "linux", windows)))]
 mod tests {
     use super::*;

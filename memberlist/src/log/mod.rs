@@ -141,9 +141,22 @@ impl RateLimitedLog {
         }
     }
 
-    pub(crate) fn packets_lost(&self, node: &Node, stray_ack: Option<SocketAddr>) {
+    pub(crate) fn packets_lost(
+        &self,
+        node: &Node,
+        stray_ack: Option<SocketAddr>,
+        has_connections: bool,
+    ) {
         let Some(more) = self.packets_lost.allow() else { return };
         match stray_ack {
+            Some(from) if has_connections => {
+                warn!(node = %Shown(&node.id), addr = %node.addr, %from, more,
+                "a member responds from an address that it doesn't advertise; check its advertised address, and use \
+                the members' own addresses as seeds instead of a load balancer")
+            }
+            None if has_connections => warn!(node = %Shown(&node.id), addr = %node.addr, more,
+                "a member responds over streams only; check for packet loss, and that it can reach this node's \
+                advertised address"),
             Some(from) if from.ip() == node.addr.ip() => {
                 let error = AddressFault::Port { addr: node.addr, from: from.port() };
                 warn!(node = %Shown(&node.id), more, "{error}");

@@ -23,8 +23,10 @@ const MAX_SAME: usize = 8;
 /// The maximum number of stored members whose packets come from another address than the advertised
 /// one.
 const MAX_SENDERS: usize = 32;
-/// How long a node that advertises the address of this node is reported.
+/// How long a duplicate of this node's address is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
+/// How long an MTU that is too small is reported after the last refused datagram.
+const SMALL_MTU_REPORTED_FOR: Duration = Duration::from_secs(120);
 /// The maximum number of nodes that `health` names.
 const MAX_NAMED: usize = 3;
 
@@ -34,7 +36,9 @@ pub(crate) struct AddressNotes {
     /// Running nodes that advertise the address of this node, the latest last.
     same: VecDeque<(NodeId, SocketAddr, Instant)>,
     /// Members whose packets come from another address than the advertised one, the latest last.
-    senders: VecDeque<(NodeId, SocketAddr)>,
+    senders: VecDeque<(NodeId, SocketAddr, Instant)>,
+    /// The last peer whose route couldn't carry QUIC's datagrams.
+    small_mtu: Option<(SocketAddr, Instant)>,
     /// Whether the machine has lost the address of this node.
     is_lost: bool,
     /// Whether an event has reported that this node advertises a loopback address.
@@ -43,13 +47,10 @@ pub(crate) struct AddressNotes {
 
 impl Diagnostics {
     /// Stores that a member's packet came from another address than the advertised one.
-    pub(crate) fn note_sender(&mut self, member: &NodeId, from: SocketAddr) {
+    pub(crate) fn note_sender(&mut self, member: &NodeId, from: SocketAddr, now: Instant) {
         let senders = &mut self.addresses.senders;
-        if senders.iter().any(|(id, addr)| id == member && *addr == from) {
-            return;
-        }
-        senders.retain(|(id, _)| id != member);
-        senders.push_back((member.clone(), from));
+        senders.retain(|(id, ..)| id != member);
+        senders.push_back((member.clone(), from, now));
         if senders.len() > MAX_SENDERS {
             senders.pop_front();
         }
@@ -106,12 +107,44 @@ impl Membership {
         }
     }
 
-    /// Reports a loopback address at which a probe has failed.
+    /// Records that the transport couldn't send to `to` because the MTU is too small for QUIC.
+    #[doc(hidden)]
+    pub fn note_small_mtu(&mut self, to: SocketAddr, now: Instant) {
+        self.stats.send_errors += 1;
+        self.diagnostics.addresses.small_mtu = Some((to, now));
+    }
+
+    pub(super) fn mtu_finding(&self, now: Instant) -> Option<Finding> {
+        let (to, at) = self.diagnostics.addresses.small_mtu?;
+        (now < at + SMALL_MTU_REPORTED_FOR).then_some(Finding::MtuTooSmall(to))
+    }
+
+    /// Reports an address that explains why a probe has failed.
     pub(crate) fn check_probed(&mut self, node: &Node, outcome: &ProbeOutcome) {
-        if !outcome.is_answered() && self.is_foreign_loopback(node.addr) {
-            let fault = AddressFault::Loopback { peer: node.id.clone(), addr: node.addr };
-            self.io.push_event(Event::AddressFault(fault));
+        if outcome.is_answered() {
+            return;
         }
+        let fault = if self.is_foreign_loopback(node.addr) {
+            Some(AddressFault::Loopback { peer: node.id.clone(), addr: node.addr })
+        } else {
+            self.unreachable_address(&node.id)
+        };
+        self.io.push_events(fault.into_iter().map(Event::AddressFault));
+    }
+
+    /// Returns a fault if a member has never responded at its advertised address, yet has pinged
+    /// this node from another one since its probes began to fail.
+    fn unreachable_address(&self, id: &NodeId) -> Option<AddressFault> {
+        let mut senders = self.diagnostics.addresses.senders.iter();
+        let (_, from, pinged_at) = senders.find(|(sender, ..)| sender == id)?;
+        let record =
+            self.members.get(id).filter(|it| it.state().is_live() && it.rtt().is_none())?;
+
+        let probes = self.diagnostics.history.probes_of(id);
+        let first_failed = probes.iter().take_while(|it| !it.outcome.is_answered()).last()?;
+        let addr = record.node.addr;
+        (first_failed.sent_at < *pinged_at)
+            .then_some(AddressFault::Translated { addr, from: *from })
     }
 
     /// Returns whether the address is a loopback address, while that of this node is not.
@@ -156,8 +189,8 @@ impl Membership {
             let by = others.map(|record| record.node.id.clone()).next();
             return Some(AddressFault::Taken { addr, by });
         }
-        let sender = self.diagnostics.addresses.senders.iter().find(|(sender, _)| sender == id);
-        let from = sender.map(|(_, from)| *from)?;
+        let sender = self.diagnostics.addresses.senders.iter().find(|(sender, ..)| sender == id);
+        let from = sender.map(|(_, from, _)| *from)?;
         let is_silent = !unanswered.outcome.is_answered() && from != addr;
         is_silent.then_some(AddressFault::Translated { addr, from })
     }
@@ -205,6 +238,14 @@ impl Membership {
             let other = self.members.at_addr(addr).find(is_second)?;
             Some(AddressFault::Shared { addr, members: [record.id.clone(), other.id.clone()] })
         });
-        members.chain(same).chain(shared).take(MAX_NAMED).map(Finding::Address).collect()
+        let senders = self.diagnostics.addresses.senders.iter();
+        let unreachable = senders.filter_map(|(id, ..)| self.unreachable_address(id));
+        members
+            .chain(same)
+            .chain(shared)
+            .chain(unreachable)
+            .take(MAX_NAMED)
+            .map(Finding::Address)
+            .collect()
     }
 }

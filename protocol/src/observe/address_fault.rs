@@ -114,8 +114,8 @@ impl fmt::Display for AddressFault {
             ),
             Self::Translated { addr, from } => write!(
                 f,
-                "its packets come from {from}, but it advertises {addr} and does not answer there: it is behind \
-                 NAT or a port mapping. Set its advertise address to the address that is mapped to it"
+                "a member doesn't respond at its advertised address {addr}, and its packets come from {from}: it may \
+                 be behind NAT or a VPN. Set its advertise address to one that the other members can reach"
             ),
             Self::Shared { addr, members: [one, other] } => write!(
                 f,
@@ -132,7 +132,7 @@ impl fmt::Display for AddressFault {
             Self::Port { addr, from } => write!(
                 f,
                 "its answers come from port {from} instead of {}: a port mapping changes the port. Map the same \
-                 port number on both sides, or switch `verify_ack_source` off",
+                 port number on both sides or, with the UDP/TCP transport, switch `verify_ack_source` off",
                 addr.port()
             ),
         }

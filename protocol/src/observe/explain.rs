@@ -218,6 +218,7 @@ impl Health {
     /// - The node is not steady, or has lost its name to another process.
     /// - The node lacks the member state of a member, and has no room for it or cannot load it.
     /// - The node has found a problem with its keys or certificates.
+    /// - The node's MTU is too small for QUIC.
     /// - The node is alone, and its seeds reject it, stay unreachable, or are invalid.
     pub fn is_healthy(&self) -> bool {
         use Finding::{Isolated, LostAllMembers, NothingArrives, OftenSuspected};
@@ -236,6 +237,7 @@ impl Health {
                     | Finding::JoinRejected(_)
                     | Finding::SeedsUnreachable(_)
                     | Finding::InvalidSeeds(_)
+                    | Finding::MtuTooSmall(_)
             )
         };
         self.score == 0 && !self.findings.iter().any(is_severe)
@@ -310,6 +312,7 @@ impl Membership {
         let mut findings = self.own_findings(None, now);
         findings.extend(self.membership_findings(now));
         findings.extend(self.own_address_fault());
+        findings.extend(self.mtu_finding(now));
         findings.extend(self.other_address_faults(now));
         findings.extend(self.blocked_findings(now));
         findings.extend(self.map_findings(now));

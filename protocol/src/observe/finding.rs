@@ -172,6 +172,9 @@ pub enum Finding {
         /// The limit in bytes.
         limit: usize,
     },
+    /// Within the last two minutes, the operating system refused a minimum-size QUIC datagram to
+    /// this peer. Probes still pass on an open connection, but handshakes and large messages fail.
+    MtuTooSmall(SocketAddr),
 }
 
 impl Finding {
@@ -217,13 +220,17 @@ impl fmt::Display for Finding {
                 "the application's state has {len} bytes, above the limit of {limit} bytes, so \
                  joins and push/pulls fail: return less from `local_state`"
             ),
+            Self::MtuTooSmall(to) => write!(
+                f,
+                "the MTU towards {to} is too small for QUIC: raise it to at least 1,280 bytes, or use the TCP transport"
+            ),
             Self::JoinRejected(text) => {
                 write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
             }
             Self::SeedsUnreachable(text) => write!(
                 f,
-                "this node is alone, and reaches no other seed: {}. If the seeds run, check their addresses, their \
-                 transport and the firewalls",
+                "this node is alone, and reaches no other seed: {}. If a running seed just times out, check its \
+                 address, its transport, the firewalls and, with QUIC, the path's MTU",
                 Shown(text)
             ),
             Self::InvalidSeeds(text) => write!(f, "this node is alone, and has no valid seed: {}", Shown(text)),
@@ -235,7 +242,7 @@ impl fmt::Display for Finding {
             ),
             Self::NothingArrives { last: None } => f.write_str(
                 "no packet has ever arrived here from any member: check that this node's advertised address \
-                 leads here, and that the firewall admits UDP to its port",
+                 leads here, and that the firewall admits its port (UDP, unless you use the TCP transport)",
             ),
             Self::OnlyOneAsked { node, last } => {
                 match last {
@@ -273,15 +280,15 @@ impl fmt::Display for Finding {
                 Shown(by)
             ),
             Self::StreamsOnly => f.write_str(
-                "it answers over streams, but packets between it and this node are lost: UDP is blocked, or \
-                 packets of that size do not pass. If a firewall must block UDP, start all nodes with the \
-                 transport over TCP (agent: --transport tcp)",
+                "it responds over streams, but not to packets: check that it can reach this node's advertised \
+                 address. With the UDP/TCP transport, check whether UDP is blocked, and if it must be, use the TCP \
+                 transport on all nodes (agent: --transport tcp)",
             ),
             Self::StrayAcks(from) => write!(
                 f,
                 "its answers come from {from}, not from the address that it advertises. If {from} is its address, \
-                 set its advertise address. If a port mapping in front of this node replaces the senders' \
-                 addresses, switch `verify_ack_source` off here"
+                 set its advertise address. With QUIC, don't use a load balancer as a seed. With the UDP/TCP \
+                 transport behind a port mapping that rewrites source addresses, switch `verify_ack_source` off here"
             ),
             Self::PacketsOnly { error, refused } => write!(
                 f,
@@ -290,7 +297,7 @@ impl fmt::Display for Finding {
                 if *refused {
                     "no process accepts streams on its port, or its host rejects this node"
                 } else {
-                    "the stream side of its port is blocked"
+                    "its TCP port is blocked or, with QUIC, the path drops full-size datagrams"
                 }
             ),
             Self::LosesLargePackets(size) => write!(
@@ -342,12 +349,14 @@ impl fmt::Display for Finding {
             ),
             Self::PacketsBlocked(node) => write!(
                 f,
-                "{} answers over streams (TCP), but no packets (UDP) pass: check the firewalls of both hosts",
+                "{} responds over streams, but not to packets: check that it can reach this node's advertised address \
+                 and, with the UDP/TCP transport, that no firewall blocks UDP",
                 Shown(node.as_str())
             ),
             Self::StreamsBlocked(node) => write!(
                 f,
-                "{} answers packets (UDP), but streams (TCP) to it fail: check the firewalls of both hosts",
+                "{} responds to packets, but streams to it fail: check the firewalls for its TCP port or, with QUIC, \
+                 the path's MTU",
                 Shown(node.as_str())
             ),
             Self::NameLost { owner } => write!(
@@ -363,7 +372,7 @@ impl fmt::Display for Finding {
             ),
             Self::MemberStateMissing { node, count, lasted } => write!(
                 f,
-                "this node has failed to load {} for {}, so its member state is outdated: check the streams (TCP) \
+                "this node has failed to load {} for {}, so its member state is outdated: check the connectivity \
                  and the bandwidth between the hosts",
                 maps_of(node, *count),
                 Span(*lasted)
@@ -371,7 +380,7 @@ impl fmt::Display for Finding {
             Self::OftenSuspected { times, within } => write!(
                 f,
                 "other members have reported this node as suspect or dead at least {times} time{} in {}, so it is not steady: \
-                 check its network and its CPU time",
+                 check its network, its advertised address and its CPU time",
                 if *times == 1 { "" } else { "s" },
                 Span(*within)
             ),

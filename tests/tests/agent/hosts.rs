@@ -18,7 +18,7 @@ use crate::tls::{certs, quic};
 const ANY: &str = "0.0.0.0:7946";
 
 /// Two hosts in one network, the second without an address.
-fn two_hosts() -> Namespaces {
+pub(crate) fn two_hosts() -> Namespaces {
     let hosts = Namespaces::new(2);
     hosts.link((0, "v0"), (1, "v0"));
     hosts.ip(0, &["link", "set", "v0", "up"]);

@@ -22,6 +22,7 @@ mod observability;
 mod only_tcp;
 mod output;
 mod overrides;
+mod quic_paths;
 mod readiness;
 #[cfg(target_os = "linux")]
 mod sandbox;

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use memberlist_transport::lock;
+use memberlist_transport::pool::LOG_TARGET;
 use quinn::ConnectionError;
 use tokio::time::{Instant, sleep};
+use tracing::debug;
 
 use super::Shared;
 use super::dial::Urgency;
@@ -38,6 +40,8 @@ impl Shared {
             CloseCode::Evicted.close(&evicted.quinn);
         }
         if let Some(replaced) = admitted.replaced {
+            let peer = *lock(&replaced.peer_addr);
+            debug!(target: LOG_TARGET, %peer, reason = "another connection is preferred", "replaced");
             self.counters.connections_replaced.add_one();
             tokio::spawn(retire(Arc::downgrade(self), replaced));
         }
@@ -73,6 +77,10 @@ impl Shared {
         pool.remove(conn);
         drop(pool);
 
+        // `CloseCode::close` has logged a local close, with its reason.
+        if *reason != ConnectionError::LocallyClosed {
+            debug!(target: LOG_TARGET, peer = %addr, reason = describe(reason), "closed");
+        }
         match reason {
             ConnectionError::Reset => self.counters.peers_restarted.add_one(),
             ConnectionError::ConnectionClosed(_) | ConnectionError::TransportError(_)
@@ -80,10 +88,7 @@ impl Shared {
             {
                 self.warn(addr, &describe(reason));
             }
-            _ => {
-                let reason = describe(reason);
-                tracing::debug!(target: "memberlist", peer = %addr, reason, "connection ended");
-            }
+            _ => {}
         }
     }
 

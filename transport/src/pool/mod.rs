@@ -26,3 +26,6 @@ pub struct Standing<T> {
     /// Decides between otherwise equal connections.
     pub tie_breaker: T,
 }
+
+/// The `tracing` target for the debug events that follow a connection from its dial to its close.
+pub const LOG_TARGET: &str = "memberlist::connection";

@@ -73,7 +73,7 @@ impl Membership {
             match &to.name {
                 // The member sends from another address than the one that it announces.
                 Some(member) if to.addr != from.addr => {
-                    self.diagnostics.note_sender(member, from.addr);
+                    self.diagnostics.note_sender(member, from.addr, now);
                 }
                 _ => received.sender.clone_from(&to.name),
             }
