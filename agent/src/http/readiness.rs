@@ -78,7 +78,13 @@ impl Readiness {
             None => return Err("the first attempt to join the seeds has not ended".to_owned()),
         };
 
-        let errors = attempts.iter().filter_map(|attempt| attempt.result.as_ref().err());
+        // A rejection is over once its seed is a member. That includes this node itself, unless it
+        // is alone and still has a problem with its keys or certificate.
+        let is_locked_out = members <= 1 && findings.iter().any(|it| is_lockout(&it));
+        let listed = if is_locked_out { Vec::new() } else { node.members() };
+        let errors = (attempts.iter())
+            .filter(|attempt| listed.iter().all(|member| member.addr() != attempt.addr))
+            .filter_map(|attempt| attempt.result.as_ref().err());
         let rejections: Vec<_> = errors.filter(|error| has_answered(error)).collect();
         self.has_joined.store(is_final && members > rejections.len().max(1), Ordering::Relaxed);
         match rejections.first().filter(|_| rejections.len() >= members) {

@@ -1,4 +1,4 @@
-//! The readiness of an agent whose seeds are silent or invalid.
+//! The readiness of an agent whose seeds are silent or invalid, or once rejected it.
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
@@ -8,6 +8,7 @@ use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::observability::http::{start, until};
+use crate::tls::{certs, tls_files};
 
 #[test]
 fn an_agent_without_a_valid_seed_is_not_ready_while_it_is_alone() {
@@ -47,4 +48,31 @@ fn a_member_is_ready_while_it_still_waits_for_a_silent_seed() {
     let mut message = [0; 100];
     manager.recv(&mut message).unwrap();
     assert!(message.starts_with(b"READY=1\nSTATUS=live members: 2"));
+}
+
+#[test]
+fn a_rejection_ends_when_its_seed_becomes_a_member() {
+    for transport in ["quic", "tcp"] {
+        let dir = TempDir::new(&format!("rejection-{transport}"));
+        let [trusted, own] = ["trusted", "own"].map(|name| dir.file(name));
+        certs(&trusted, &["a", "b"], &[]);
+        certs(&own, &["b"], &[]);
+        let start = |name, certs: &str, more: &[&str]| {
+            let files = tls_files(certs, name);
+            let files: Vec<_> = files.iter().map(String::as_str).collect();
+            start(name, &[&["--transport", transport], &files[..], more].concat())
+        };
+
+        // Two spellings of the seed cause as many rejections as the cluster will have members.
+        let (mut a, _) = start("a", &trusted, &[]);
+        let (mut b, http) = start("b", &own, &["--join", &format!("{0},a/{0}", a.addr)]);
+        until(&http, "/readyz", "the seed rejects b", |it| it.body.contains("could not join"));
+
+        for file in ["b.pem", "b.key", "ca.pem"] {
+            std::fs::copy(format!("{trusted}/{file}"), format!("{own}/{file}")).unwrap();
+        }
+        b.ask("tls reload", "tls");
+        a.ask(&format!("join {}", b.addr), "joined");
+        until(&http, "/readyz", "b is ready", |it| it.status == 200);
+    }
 }
