@@ -80,7 +80,7 @@ pub enum StartError {
     /// The transport's certificate has another name than this node. Peers accept a node only under
     /// the name in its certificate.
     #[error(
-        "this node's name is {name}, but its certificate names {certified}; use the name of the certificate"
+        "this node's name is {name}, but its certificate names {certified}; only a certificate's first DNS name counts"
     )]
     CertifiedName {
         /// This node's name.

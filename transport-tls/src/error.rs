@@ -86,7 +86,9 @@ pub enum TlsError {
     NoName,
     /// Names are bound to certificates, and the new certificate has another name than the current
     /// one. A running node keeps its name.
-    #[error("the new certificate is for {found:?}, but this node is named {bound:?}")]
+    #[error(
+        "the new certificate is for {found:?}, but this node is named {bound:?}; only a certificate's first DNS name counts"
+    )]
     OtherName {
         /// The name in the new certificate.
         found: EcoString,

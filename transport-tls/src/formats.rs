@@ -158,6 +158,8 @@ mod tests {
             ("sha1.pem", "node.key", "signature algorithm"),
             #[cfg(not(feature = "aws-lc-rs"))]
             ("node.der", "p521.key", "curve or size"),
+            #[cfg(not(feature = "aws-lc-rs"))]
+            ("node.der", "no_public.key", "without its public key, as keytool"),
             ("node.der", "rsa1024.key", "RSA of 2048"),
             ("node.der", "encrypted.key", "encrypted; provide"),
             ("node.der", "encrypted.key.der", "encrypted; provide"),

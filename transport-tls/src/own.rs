@@ -9,6 +9,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::roots::Validity;
 use crate::verify::ClusterVerifier;
+use crate::x509::has_ec_public_key;
 use crate::{TlsError, alerts};
 
 /// This node's certificate chain, and a verifier that judges it as peers with the same CAs do.
@@ -32,8 +33,10 @@ impl Own {
     ) -> Self {
         let mut dates = chain.iter().filter_map(Validity::of);
         let own = dates.next().unwrap_or(Validity::ALWAYS);
-        let of_ca = verifier.roots().dates_for(&chain, verifier.algorithms());
-        let dates = [own, dates.fold(of_ca, Validity::overlap)];
+        // If this node doesn't trust its own CA, peers may need any certificate of the chain.
+        let verified = verifier.roots().issuer_dates(&chain, verifier.algorithms());
+        let issuers = verified.unwrap_or_else(|| dates.fold(Validity::ALWAYS, Validity::overlap));
+        let dates = [own, issuers];
         Self { what: what.to_owned(), chain, ca: ca.to_owned(), verifier, dates }
     }
 
@@ -112,11 +115,9 @@ pub(crate) fn put_own_certificate_first(
     key_name: &str,
     provider: &CryptoProvider,
 ) -> Result<(), TlsError> {
-    let key = provider.key_provider.load_private_key(key.clone_key()).map_err(|_| TlsError::Unsupported {
-        what: key_name.to_owned(),
-        why: "its curve or size is not supported, or it is damaged; create a key with P-256, P-384, Ed25519, or RSA \
-              of 2048, 3072 or 4096 bits",
-    })?;
+    let loaded = provider.key_provider.load_private_key(key.clone_key());
+    let key = loaded
+        .map_err(|_| TlsError::Unsupported { what: key_name.to_owned(), why: why_unusable(key) })?;
 
     let matches = |cert: &CertificateDer<'static>| {
         CertifiedKey::new(vec![cert.clone()], Arc::clone(&key)).keys_match().is_ok()
@@ -125,4 +126,14 @@ pub(crate) fn put_own_certificate_first(
         chain[..=at].rotate_right(1);
     }
     Ok(())
+}
+
+fn why_unusable(key: &PrivateKeyDer<'_>) -> &'static str {
+    if has_ec_public_key(key) == Some(false) {
+        "it is an EC key without its public key, as keytool writes it; convert it with \
+         `openssl ec -in FILE -out NEW_FILE` (OpenSSL 3)"
+    } else {
+        "its curve or size is not supported, or it is damaged; create a key with P-256, P-384, \
+         Ed25519, or RSA of 2048, 3072 or 4096 bits"
+    }
 }

@@ -72,25 +72,36 @@ impl Roots {
         cas.map(|((anchor, _), _)| anchor.clone()).collect()
     }
 
-    /// Returns the dates of the CA whose key has signed this chain. Of several such CAs, the one
-    /// that expires last counts.
-    pub(crate) fn dates_for(
+    /// Returns the period in which all issuers of `chain[0]` are valid, on the path to a trusted CA
+    /// that lasts longest. Returns `None` if there is no such path.
+    pub(crate) fn issuer_dates(
         &self,
         chain: &[CertificateDer<'_>],
         algorithms: Algorithms,
-    ) -> Validity {
-        let chain: Vec<_> = chain.iter().filter_map(|der| Certificate::parse(der)).collect();
-        let has_signed = |ca: &TrustAnchor<'_>| {
-            chain
-                .iter()
-                .any(|it| it.is_issued_by(&ca.subject, &ca.subject_public_key_info, algorithms))
-        };
+    ) -> Option<Validity> {
+        let parse = |der| Certificate::parse(der).zip(Validity::of(&der.into()));
+        let (own, _) = parse(chain.first()?)?;
+        let mut unused: Vec<_> = chain[1..].iter().filter_map(|der| parse(der)).collect();
         let anchors = self.all.roots.iter().zip(&self.dates);
-        anchors
-            .filter(|(anchor, _)| has_signed(anchor))
-            .map(|(_, dates)| *dates)
-            .max_by_key(|dates| dates.not_after)
-            .unwrap_or(Validity::ALWAYS)
+        let mut issuers: Vec<_> = anchors
+            .map(|(ca, dates)| (&*ca.subject, &*ca.subject_public_key_info, *dates))
+            .collect();
+
+        // Walk down from the CAs, always along the path that expires last.
+        loop {
+            let best = (0..issuers.len()).max_by_key(|at| issuers[*at].2.not_after)?;
+            let (subject, key, path) = issuers.swap_remove(best);
+            if own.is_issued_by(subject, key, algorithms) {
+                return Some(path);
+            }
+            for (cert, dates) in std::mem::take(&mut unused) {
+                if cert.is_issued_by(subject, key, algorithms) {
+                    issuers.push((cert.subject, cert.key, path.overlap(dates)));
+                } else {
+                    unused.push((cert, dates));
+                }
+            }
+        }
     }
 
     /// Verifies a peer with the CAs that are currently valid.

@@ -1,6 +1,6 @@
 //! Reads the fields of certificates and revocation lists (RFC 5280) that webpki does not expose.
 
-use rustls::pki_types::SignatureVerificationAlgorithm;
+use rustls::pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm};
 
 pub(crate) type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
@@ -112,6 +112,23 @@ impl<'a> Certificate<'a> {
     pub(crate) fn key_id(&self) -> Option<&'a [u8]> {
         self.signed.extension(CERTIFICATE_EXTENSIONS, SUBJECT_KEY_IDENTIFIER)
     }
+}
+
+/// Returns whether an EC private key includes its optional public key (RFC 5915), or `None` for any
+/// other kind of key.
+pub(crate) fn has_ec_public_key(key: &PrivateKeyDer<'_>) -> Option<bool> {
+    const OCTET_STRING: u8 = 0x04;
+    const PUBLIC_KEY: u8 = 0xa1;
+
+    let mut fields = contents(&mut key.secret_der())?;
+    if let PrivateKeyDer::Pkcs8(_) = key {
+        fields = contents(&mut elements(fields).nth(2)?.1)?;
+    }
+    let mut tags = elements(fields).map(|(tag, _)| tag);
+    if tags.nth(1)? != OCTET_STRING {
+        return None;
+    }
+    Some(tags.any(|tag| tag == PUBLIC_KEY))
 }
 
 fn elements(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {

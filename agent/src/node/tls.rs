@@ -33,7 +33,7 @@ impl TlsFiles {
 
     fn other_name(&self, found: &str) -> String {
         format!(
-            "names are bound to certificates, but the certificate in {} is for {found:?}, and this node is {:?}",
+            "names are bound to certificates, but the certificate in {} is for {found:?}, and this node is {:?}; only a certificate's first DNS name counts",
             self.cert(),
             self.name
         )

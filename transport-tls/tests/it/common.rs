@@ -51,6 +51,13 @@ impl Cert {
         Self::new("node", serial, false, DAY * 1000, Some(self))
     }
 
+    /// Returns another certificate for this name and key, which expires at `end`.
+    pub(crate) fn reissued(&self, by: &Self, end: SystemTime) -> String {
+        let mut params = self.params.clone();
+        params.not_after = end.into();
+        params.signed_by(&self.key, &by.issuer()).unwrap().pem()
+    }
+
     fn issuer(&self) -> Issuer<'_, &KeyPair> {
         Issuer::from_params(&self.params, &self.key)
     }

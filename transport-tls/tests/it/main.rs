@@ -2,5 +2,6 @@
 
 mod common;
 mod dev_certs;
+mod expiry;
 mod revocation;
 mod watch;

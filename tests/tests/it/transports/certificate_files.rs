@@ -17,6 +17,8 @@ use tokio::sync::mpsc;
 scenarios! {
     certificates: [
         unusable_renewals_are_refused,
+        a_lone_node_that_is_its_own_seed_loads_a_new_ca,
+        only_the_first_dns_name_counts,
         an_early_certificate_takes_effect_at_its_time,
         a_revoked_member_is_disconnected,
         a_revocation_ends_open_streams,
@@ -106,6 +108,33 @@ impl Files {
             .watch_with(files, move |result| drop(sender.send(result)));
         (node, results)
     }
+}
+
+async fn a_lone_node_that_is_its_own_seed_loads_a_new_ca(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let [old, new] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
+    let files = Files::new("a", &old);
+    let (a, mut reloads) = files.start(&cluster).await;
+    a.join(a.addr()).await.unwrap();
+
+    files.renew(&new, |_| {});
+    files.write("ca", new.cert_pem());
+    // The watcher may see the first file alone, and reject it.
+    while let Err(error) = within("a reload", reloads.recv()).await.unwrap() {
+        assert!(!matches!(error, TlsError::WouldCutOff { .. }), "{error}");
+    }
+}
+
+async fn only_the_first_dns_name_counts(setup: Setup) {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = Files::new("a", &ca);
+    let localhost = rcgen::SanType::DnsName("localhost".try_into().unwrap());
+    files.renew(&ca, |it| it.subject_alt_names.insert(0, localhost));
+
+    let tls = files.tls().load().unwrap();
+    let started = Cluster::new(setup).start_with_tls(Builder::new(quick("a")), tls).await;
+    let error = started.unwrap_err().to_string();
+    assert!(error.contains("localhost") && error.contains("first DNS name"), "{error}");
 }
 
 async fn unusable_renewals_are_refused(setup: Setup) {
