@@ -5,18 +5,36 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 use memberlist::{AnyTransport, Memberlist};
+use tokio::time::sleep;
 use tracing::warn;
+
+/// The minimum time between two status updates, so that a mass join doesn't flood the manager.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports that the agent is ready when it has members, or its first attempt to join has ended.
 ///
 /// So services that need the cluster start when this node lists the other members. The agent is
-/// also ready if no seed answered, since it may be the first node.
+/// also ready if no seed answered, since it may be the first node. From then on, the status
+/// follows the member count.
 pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
     tokio::spawn(async move {
-        if super::wait_for_first_join(node.clone()).await.is_ok() {
-            notify(&format!("READY=1\nSTATUS=live members: {}\n", node.member_count()));
+        if super::wait_for_first_join(node.clone()).await.is_err() {
+            return;
+        }
+        let mut watch = node.watch_members();
+        let mut reported = node.member_count();
+        notify(&format!("READY=1\nSTATUS=live members: {reported}\n"));
+
+        while watch.changed().await.is_some() {
+            let members = node.member_count();
+            if members != reported {
+                reported = members;
+                notify(&format!("STATUS=live members: {members}\n"));
+            }
+            sleep(STATUS_INTERVAL).await;
         }
     });
 }

@@ -248,6 +248,8 @@ fn assert_notifies(manager: &UnixDatagram, path: &str) {
     };
     let ready = next();
     assert!(ready.contains("READY=1") && ready.contains("STATUS=live members: 1"), "{ready}");
+    let _b = Agent::start("b", &["--join", &a.addr]);
+    assert_eq!(next(), "STATUS=live members: 2\n");
     a.signal("TERM");
     assert!(next().contains("STOPPING=1"));
     assert!(a.end().0.success());

@@ -61,6 +61,7 @@ fn the_systemd_unit_never_gives_up_and_has_enough_file_descriptors() {
     let unit = deploy("memberlist-agent.service");
     let (general, service) = unit.split_once("[Service]").unwrap();
     assert!(general.contains("\nStartLimitIntervalSec=0\n"));
+    assert!(service.contains("\nRestartSec=100ms\n") && !service.contains("\nRestartSteps="));
     let limit = service.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).unwrap();
     assert!(limit.parse::<u32>().unwrap() >= 65_536);
 }
