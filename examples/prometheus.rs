@@ -12,7 +12,10 @@
 //! its lines and ends. The second one keeps running. Prometheus reads it with this configuration:
 //!
 //! ```text
-//! scrape_configs: [{job_name: memberlist, static_configs: [{targets: ["127.0.0.1:9100"]}]}]
+//! scrape_configs:
+//!   - job_name: memberlist
+//!     honor_labels: true
+//!     static_configs: [{targets: ["127.0.0.1:9100"]}]
 //! ```
 //!
 //! `docs` has a dashboard and alerts for these metrics.

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use memberlist_transport::lock;
-use memberlist_transport::metrics::{HISTOGRAM_LABELS, METADATA, RecorderId, node_labels};
+use memberlist_transport::metrics::{
+    HISTOGRAM_LABELS, METADATA, RecorderId, gauge_unit, node_labels,
+};
 use metrics::{Counter, Gauge, Histogram, Key, Label, Recorder};
 
 use super::Metrics;
@@ -92,7 +94,9 @@ impl Registry<'_> {
             let help = metric.help.into();
             match metric.kind {
                 MetricKind::Counter => self.recorder.describe_counter(name, unit, help),
-                MetricKind::Gauge => self.recorder.describe_gauge(name, unit, help),
+                MetricKind::Gauge => {
+                    self.recorder.describe_gauge(name, gauge_unit(metric.unit), help)
+                }
                 MetricKind::Histogram => self.recorder.describe_histogram(name, unit, help),
             }
         }

@@ -34,7 +34,11 @@ fn input_series(metric: &Metric, naming: Naming) -> Vec<Value> {
     let labels = labels.chain(["node=\"a\"".to_owned(), "cluster=\"blue\"".to_owned()]);
     let labels = labels.collect::<Vec<_>>().join(",");
     let step = if metric.kind == MetricKind::Gauge { 0 } else { 60 };
-    let first = u8::from(metric.name != "memberlist.has_left");
+    let first = match metric.name {
+        "memberlist.has_left" => 0,
+        "memberlist.members" => 2,
+        _ => 1,
+    };
     let series = |name: &String| {
         let bounds: &[&str] =
             if name.ends_with("_bucket") { &[",le=\"1\"", ",le=\"+Inf\""] } else { &[""] };
@@ -152,6 +156,47 @@ fn the_dashboard_names_only_the_nodes_with_a_problem() {
         ]);
         assert_sample(&series, &panel_query(title, legend), "{node='b'}", 1);
     }
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_ignores_the_queue_of_a_lone_node() {
+    let series = json!([
+        {"series": "memberlist_members{node='lone',state='alive'}", "values": "1+0x60"},
+        {"series": "memberlist_members{node='lone',state='dead'}", "values": "2+0x60"},
+        {"series": "memberlist_queue_age{node='lone',queue='news'}", "values": "0+15x60"},
+        {"series": "memberlist_members{node='a',state='alive'}", "values": "2+0x60"},
+        {"series": "memberlist_queue_age{node='a',queue='news'}", "values": "3+0x60"},
+    ]);
+    assert_sample(&series, &panel_query("Queue age", "{{queue}}"), "{queue='news'}", 3);
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_shows_a_convergence_before_the_first_scrape() {
+    let bucket = |node: &str, bound: &str, values: &str| {
+        let series = format!("memberlist_convergence_lag_bucket{{node='{node}',le='{bound}'}}");
+        json!({"series": series, "values": values})
+    };
+    let series = json!([
+        bucket("new", "2", "_x58 1+0x2"),
+        bucket("new", "+Inf", "_x58 1+0x2"),
+        bucket("old", "2", "0+0x60"),
+        bucket("old", "+Inf", "9+0x60"),
+    ]);
+    assert_sample(&series, &panel_query("Convergence lag", "median"), "{}", 1);
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_counts_whole_members() {
+    let series = json!([
+        {"series": "memberlist_members_lost{node='a'}", "values": "4+0x30 5+0x30"},
+        {"series": "memberlist_members_lost{node='restarted'}", "values": "4+0x20 0+0x40"},
+    ]);
+    // Between two scrapes, `increase` would extrapolate.
+    let query = format!("max_over_time(({})[15m:5s])", panel_query("Members lost", "lost"));
+    assert_sample(&series, &query, "{}", 1);
 }
 
 #[tokio::test]

@@ -180,7 +180,8 @@ impl Series {
                 recorder.describe_counter(full(name), Some(unit), help.into());
             }
             for Description { name, unit, help } in gauges {
-                recorder.describe_gauge(full(name), Unit::from_string(unit), (*help).into());
+                let unit = Unit::from_string(unit).and_then(gauge_unit);
+                recorder.describe_gauge(full(name), unit, (*help).into());
             }
             for Description { name, unit, help } in histograms {
                 recorder.describe_histogram(full(name), Unit::from_string(unit), (*help).into());
@@ -230,4 +231,11 @@ impl Series {
             }
         });
     }
+}
+
+/// Returns the unit to describe a gauge with. OpenTelemetry turns `Count` into "1", which
+/// Prometheus takes for a fraction and marks with the suffix `_ratio`.
+#[doc(hidden)]
+pub fn gauge_unit(unit: Unit) -> Option<Unit> {
+    (unit != Unit::Count).then_some(unit)
 }

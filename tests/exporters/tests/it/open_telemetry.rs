@@ -1,8 +1,12 @@
 //! OpenTelemetry, with an exporter in memory.
 
+use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 use memberlist::metrics::{BUCKETS, CATALOGUE, MetricKind};
+use memberlist::{AnyTransport, Config, Memberlist, TransportConfig, TransportKind};
+use metrics::{Key, Level, Metadata, Recorder};
 use metrics_exporter_otel::OpenTelemetryRecorder;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::MeterProvider;
@@ -48,6 +52,32 @@ impl Export {
 
     fn metric(&self, name: &str) -> &Metric {
         self.all().find(|metric| metric.name() == name).unwrap_or_else(|| panic!("no {name}"))
+    }
+
+    /// Returns the series that Prometheus stores for these metrics, by its own naming code.
+    fn prometheus_series(&self) -> BTreeSet<String> {
+        let kind = |metric: &Metric| match metric.data() {
+            AggregatedMetrics::U64(MetricData::Sum(sum)) if sum.is_monotonic() => "counter",
+            AggregatedMetrics::F64(MetricData::Gauge(_)) => "gauge",
+            AggregatedMetrics::F64(MetricData::Histogram(_)) => "histogram",
+            other => panic!("{} is {other:?}", metric.name()),
+        };
+        let output = Command::new("go")
+            .args(["run", "-C", "otlp-names", "."])
+            .args(self.all().map(|it| [it.name(), kind(it), it.unit()].join(",")))
+            .output()
+            .expect("Go must be installed");
+        assert!(output.status.success(), "{output:?}");
+
+        let mut series = BTreeSet::new();
+        for (name, metric) in String::from_utf8(output.stdout).unwrap().lines().zip(self.all()) {
+            if kind(metric) == "histogram" {
+                series.extend(["bucket", "sum", "count"].map(|part| format!("{name}_{part}")));
+            } else {
+                series.insert(name.to_owned());
+            }
+        }
+        series
     }
 
     /// Returns the value of a counter or gauge. `labels` are sorted by name.
@@ -104,7 +134,7 @@ async fn open_telemetry_gets_the_units_and_buckets() {
         ("memberlist.packet.bytes", "By"),
         ("memberlist.quic.udp_bytes_sent", "By"),
         ("memberlist.quic.mtu", "By"),
-        ("memberlist.members", "1"),
+        ("memberlist.members", ""),
     ] {
         assert_eq!(export.metric(name).unit(), unit, "{name}");
     }
@@ -136,4 +166,39 @@ async fn a_program_that_writes_the_metrics_of_the_transport_gets_their_units() {
         export.metric("memberlist.quic.dials_failed").description(),
         "Dials that failed or timed out."
     );
+}
+
+#[tokio::test]
+async fn prometheus_stores_every_series_that_the_alerts_and_the_dashboard_use() {
+    let collector = Collector::new();
+    let recorder = collector.recorder();
+    let mut config = Config::local("tcp");
+    config.metrics = labelled().with_recorder(recorder.clone());
+    let tcp = TransportConfig::new(TransportKind::Tcp, ([127, 0, 0, 1], 0).into());
+    let _tcp = Memberlist::start(AnyTransport::bind(&tcp).unwrap(), config).await.unwrap();
+    let _quic = probing_pair(labelled().with_recorder(recorder.clone())).await;
+    // A histogram isn't exported until it has a sample, and a healthy node never stalls.
+    for metric in CATALOGUE.iter().filter(|metric| metric.kind == MetricKind::Histogram) {
+        let metadata = Metadata::new("test", Level::INFO, None);
+        recorder.register_histogram(&Key::from_name(metric.name), &metadata).record(1.0);
+    }
+    let stored = collector.export().prometheus_series();
+
+    for file in ["alerts.yml", "grafana-dashboard.json"] {
+        let text = std::fs::read_to_string(format!("../../docs/{file}")).unwrap();
+        let words = text.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+        let used: BTreeSet<_> = words.filter(|word| word.starts_with("memberlist_")).collect();
+        assert!(used.len() > 20, "{used:?}");
+
+        // The queries accept each series with and without suffixes, so one spelling is enough.
+        let found: BTreeSet<_> =
+            used.iter().filter(|it| stored.contains(**it)).map(|it| stem(it)).collect();
+        let missing: Vec<_> = used.iter().filter(|it| !found.contains(&stem(it))).collect();
+        assert!(missing.is_empty(), "{file} uses {missing:?}");
+    }
+}
+
+/// Returns a series name without the suffixes that depend on the exporter.
+fn stem(name: &str) -> String {
+    name.replace("_total", "").replace("_seconds", "")
 }

@@ -27,11 +27,21 @@ async fn receive(server: UdpSocket, received: Received) {
     }
 }
 
+/// Returns the queue size that the manual recommends.
+fn queue_size() -> usize {
+    let page = include_str!("../../../../memberlist/src/guide/metrics.md");
+    let (_, rest) = page.split_once(".with_queue_size(").expect("the recipe sets a queue size");
+    rest.split_once(')').unwrap().0.parse().unwrap()
+}
+
 #[tokio::test]
 async fn statsd_gets_the_counts_units_and_labels() {
     let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let builder = StatsdBuilder::from("127.0.0.1", server.local_addr().unwrap().port());
-    let builder = builder.with_client_udp_host("127.0.0.1").with_buffer_size(1400);
+    let builder = builder
+        .with_client_udp_host("127.0.0.1")
+        .with_buffer_size(1400)
+        .with_queue_size(queue_size());
     let received = Received::default();
     tokio::spawn(receive(server, Arc::clone(&received)));
     let (a, _b) = probing_pair(labelled().with_recorder(builder.build(None).unwrap())).await;
@@ -57,6 +67,14 @@ async fn statsd_gets_the_counts_units_and_labels() {
     assert!(!sizes.is_empty() && sizes.iter().all(|it| (1200.0..=1452.0).contains(it)));
 
     let received = received.lock().unwrap();
+    // A node writes all its series at once, and the exporter silently drops what doesn't fit.
+    assert!(received.len() < queue_size(), "{} series", received.len());
+    for (name, _) in a.transport().stats().counts() {
+        assert!(
+            received.contains_key(&format!("memberlist.quic.{name}|c|#node:a,role:db")),
+            "{name}"
+        );
+    }
     for metric in CATALOGUE.iter().filter(|metric| metric.kind != MetricKind::Histogram) {
         let start = format!("{}|{}|#", metric.name, &metric.kind.as_str()[..1]);
         assert!(received.keys().any(|series| series.starts_with(&start)), "{start}");

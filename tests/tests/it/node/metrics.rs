@@ -53,9 +53,12 @@ impl Reader {
         let mut all = self.1.borrow_mut();
         for (key, unit, help, value) in self.0.snapshot().into_vec() {
             let (_, key) = key.into_parts();
-            // The facade has no unit for a share from 0 to 1.
-            let has_unit = unit.is_some() || key.name() == "memberlist.quic.loss";
-            assert!(has_unit && help.is_some_and(|help| !help.is_empty()), "{key:?}");
+            // Gauges that count things have no unit, and neither has a share from 0 to 1.
+            let has_right_unit = match value {
+                DebugValue::Gauge(_) => unit != Some(metrics::Unit::Count),
+                _ => unit.is_some() || key.name() == "memberlist.quic.loss",
+            };
+            assert!(has_right_unit && help.is_some_and(|help| !help.is_empty()), "{key:?}");
             let mut labels: BTreeMap<String, String> =
                 key.labels().map(|l| (l.key().to_owned(), l.value().to_owned())).collect();
             assert_eq!(labels.remove("cluster").as_deref(), Some("blue"));
