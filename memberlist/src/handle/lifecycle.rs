@@ -206,6 +206,9 @@ impl<T: Transport> Memberlist<T> {
     /// node then rejects new reliable messages, which their senders retry, and waits up to 1 s for
     /// its last responses and receipts to arrive. If the future is dropped during these waits, the
     /// node stops at once.
+    ///
+    /// With no handler running, the first wait ends early once all undelivered responses are
+    /// overdue: older than that limit, plus 1 s per 2 kB of their total size.
     pub async fn shutdown(&self) {
         self.inner.drain_requests().await;
 
