@@ -66,11 +66,11 @@ impl<T: Transport> Memberlist<T> {
 
     /// Joins a cluster through *seeds*, which are addresses of some of its members.
     ///
-    /// Pass one [`SocketAddr`](std::net::SocketAddr) or string, or several of either. All seeds are
-    /// tried at the same time, and each has its own result. A string is written as
-    /// `[name/]host[:port]`. The host is an IP address or a host name. The default port is
-    /// [`Config::default_port`]. The name is optional, and says which node is expected at the
-    /// address.
+    /// Pass one [`SocketAddr`](std::net::SocketAddr) or string, or several of either. The node
+    /// contacts up to [`Config::join_concurrency`] addresses at a time (16 by default), and each
+    /// seed has its own result. A string is written as `[name/]host[:port]`. The host is an IP
+    /// address or a host name. The default port is [`Config::default_port`]. The name is optional,
+    /// and says which node is expected at the address.
     ///
     /// A host name may have many addresses, of which up to 256 are used. The node contacts three of
     /// them at first, in random order. Each time 500 ms pass without an answer, it contacts three
