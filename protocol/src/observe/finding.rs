@@ -173,7 +173,7 @@ pub enum Finding {
         limit: usize,
     },
     /// Within the last two minutes, the operating system refused a minimum-size QUIC datagram to
-    /// this peer. Probes still pass on an open connection, but handshakes and large messages fail.
+    /// this peer. Probes may pass on an open connection, but handshakes and large messages fail.
     MtuTooSmall(SocketAddr),
 }
 
@@ -222,7 +222,8 @@ impl fmt::Display for Finding {
             ),
             Self::MtuTooSmall(to) => write!(
                 f,
-                "the MTU towards {to} is too small for QUIC: raise it to at least 1,280 bytes, or use the TCP transport"
+                "the MTU towards {to} was too small for QUIC within the last two minutes: raise it \
+                 to at least 1,280 bytes, or use the TCP transport"
             ),
             Self::JoinRejected(text) => {
                 write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
