@@ -258,7 +258,10 @@ async fn a_reload_refuses_a_certificate_with_another_name() {
     let (a, b) = (bind(bound("a")), bind(bound("b")));
     let error = a.reload(bound("b")).unwrap_err();
     assert!(matches!(error, TlsError::OtherName { .. }), "{error}");
-    assert_eq!(error.to_string(), "the new certificate is for \"b\", but this node is named \"a\"");
+    assert_eq!(
+        error.to_string(),
+        "the new certificate is for \"b\", but this node is named \"a\"; only a certificate's first DNS name counts"
+    );
     assert_eq!(exchange(&a, &b, b"x").await.authenticated_name.as_deref(), Some("a"));
     a.reload(bound("a")).unwrap();
     // Without bound names, a certificate with any name is accepted.
