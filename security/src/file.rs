@@ -34,7 +34,7 @@ pub enum KeyringFileError {
     Unreadable {
         /// The path of the file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
@@ -94,7 +94,7 @@ pub enum KeyringFileError {
     Unwritable {
         /// The path of the file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },

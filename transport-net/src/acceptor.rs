@@ -1,4 +1,4 @@
-//! The state of accepting streams, with a backoff after errors.
+//! Accepts streams, backing off after errors.
 
 use std::future::Future;
 use std::io;

@@ -1,4 +1,4 @@
-//! The settings of a transport.
+//! Transport configuration.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -15,109 +15,109 @@ const MIN_PACKET_BYTES: usize = 508;
 /// The maximum of [`NetConfig::max_packet_bytes`]: the largest UDP payload over IPv4.
 const MAX_PACKET_BYTES: usize = 65_507;
 
-/// The settings of a [`NetTransport`](crate::NetTransport). [`NetConfig::new`] creates them with
-/// defaults.
+/// Configuration for a [`NetTransport`](crate::NetTransport). Start from the defaults with
+/// [`NetConfig::new`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NetConfig {
-    /// The addresses to bind, each for UDP and TCP. At least one.
+    /// The addresses to bind for both UDP and TCP. Must not be empty.
     ///
     /// - Port 0 selects a free port. All addresses with port 0 get the same port.
     /// - `[::]` also accepts IPv4 ("dual stack"), unless this list has an IPv4 address too.
     ///
-    /// A packet is sent from the first socket with the IP version of its destination. Sockets on
-    /// loopback addresses are preferred for loopback destinations, and avoided for others. Without
-    /// a socket of that version the packet is not sent.
+    /// Each packet is sent from the first socket that matches its destination's IP version, and
+    /// can't be sent if there is none. Loopback sockets are preferred for loopback destinations,
+    /// and avoided otherwise.
     pub bind_addrs: Vec<SocketAddr>,
 
-    /// The address at which other nodes reach this node. Port 0 stands for the bound port.
+    /// The address that other nodes use to reach this one. Port 0 means the bound port.
     ///
-    /// Set it behind NAT or a port mapping, and on a machine with several networks.
+    /// Set this if the node is behind NAT or a port mapping, or is on several networks.
     ///
-    /// Default `None`: the first of `bind_addrs`. If that is a wildcard such as `0.0.0.0`, the
-    /// transport chooses an address of this machine by the rules of
-    /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr). It chooses again when the
+    /// Defaults to `None`, which uses the first of `bind_addrs`. For a wildcard such as `0.0.0.0`,
+    /// the transport picks a local address using
+    /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr), and picks again when the
     /// machine's addresses change.
     pub advertise_addr: Option<SocketAddr>,
 
-    /// The requested size in bytes of each UDP socket's receive buffer. Default 2 MiB, as in Go
-    /// memberlist.
+    /// The receive buffer size to request for each UDP socket, in bytes. Defaults to 2 MiB, as in
+    /// Go memberlist.
     ///
-    /// The system may give less; the limit of Linux is `net.core.rmem_max`. A refused size is
-    /// halved until it is accepted. See
-    /// [`NetTransport::udp_recv_buffer_bytes`](crate::NetTransport::udp_recv_buffer_bytes).
+    /// The OS may grant less (Linux caps it at `net.core.rmem_max`), and a rejected size is halved
+    /// until it is accepted.
+    /// [`NetTransport::udp_recv_buffer_bytes`](crate::NetTransport::udp_recv_buffer_bytes) reports
+    /// the result.
     ///
-    /// If lower, bursts may be lost before they are read, and live members may be suspected. If
-    /// higher, the kernel uses more memory, and an overloaded node handles older updates.
+    /// A small buffer can overflow during bursts, causing false suspicions. A large one uses more
+    /// kernel memory, and leaves an overloaded node processing stale updates.
     pub udp_recv_buffer_bytes: usize,
 
-    /// The requested size in bytes of each UDP socket's send buffer. Default 2 MiB.
+    /// The send buffer size to request for each UDP socket, in bytes. Defaults to 2 MiB.
     ///
-    /// If lower, bursts of gossip may be dropped.
-    /// [`NetStats::packets_dropped_busy`](crate::NetStats) counts them.
+    /// A small buffer can drop gossip bursts, which are counted in
+    /// [`NetStats::packets_dropped_busy`](crate::NetStats).
     pub udp_send_buffer_bytes: usize,
 
-    /// The largest packet in bytes that this node sends, 508 to 65,507. It receives larger ones
-    /// too.
+    /// The maximum size of an outgoing packet, from 508 to 65,507 bytes. Larger ones can still be
+    /// received.
     ///
     /// Packets above 1,232 bytes are only sent for messages that need them, and the node checks
     /// whether they arrive; see
     /// [`Transport::safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
     ///
-    /// Default 1400, as in Go memberlist. This fits an Ethernet frame, with room for the headers of
-    /// a tunnel.
+    /// Defaults to 1400, as in Go memberlist, which fits an Ethernet frame with room for tunnel
+    /// headers.
     ///
-    /// If lower, the same updates need more packets. If higher, IP fragments packets. One lost
-    /// fragment loses the packet, and some networks drop all fragments.
+    /// Lower values need more packets for the same updates. Higher values risk IP fragmentation:
+    /// losing one fragment loses the whole packet, and some networks drop all fragments.
     pub max_packet_bytes: usize,
 
-    /// The maximum number of open streams that peers opened, at least 1. Default 1024.
+    /// The maximum number of concurrent inbound streams, at least 1. Defaults to 1024.
     ///
-    /// A stream counts until it is dropped. A further stream is accepted and closed at once, so
-    /// that its peer does not wait, and is counted.
+    /// A stream holds its slot until it is dropped. Excess streams are accepted, counted and closed
+    /// immediately, so the peer isn't left waiting.
     ///
-    /// If lower, push/pulls of a large cluster may be refused. If higher, a flood of connections
-    /// may use all file descriptors.
+    /// A low limit can reject push/pulls in a large cluster, while a high one lets a connection
+    /// flood exhaust the file descriptors.
     pub max_inbound_streams: usize,
 
-    /// How long a read may wait for data, on any stream. Default 60 s.
+    /// How long a stream read may wait for data. Defaults to 60 s.
     ///
-    /// The time runs from the first read that waits. After it, the read fails with
+    /// The timer starts when a read first blocks. If it expires, the read fails with
     /// [`TimedOut`](std::io::ErrorKind::TimedOut).
     ///
-    /// The protocol has shorter deadlines for each kind of stream; this one covers the rest. If
-    /// lower, push/pulls may fail on slow links. If higher, silent peers hold their streams for
-    /// longer.
+    /// This is a backstop, since the protocol sets shorter deadlines for each kind of stream. A
+    /// short timeout can fail push/pulls on slow links, while a long one lets silent peers tie up
+    /// streams.
     pub read_timeout: Duration,
 
-    /// How long a write may wait for buffer space, on any stream. Default 60 s. It works like
+    /// How long a stream write may wait for buffer space. Defaults to 60 s, and works like
     /// `read_timeout`.
     pub write_timeout: Duration,
 
-    /// How long a stream that a peer opened may exist. Default 5 minutes. `None` sets no limit.
+    /// The maximum lifetime of an inbound stream, or `None` for no limit. Defaults to 5 minutes.
     ///
-    /// Later reads and writes fail with [`TimedOut`](std::io::ErrorKind::TimedOut).
+    /// Once it expires, reads and writes fail with [`TimedOut`](std::io::ErrorKind::TimedOut).
     ///
-    /// If lower, transfers of large states may be cut off. If higher, a peer that sends single
-    /// bytes holds a stream for that long.
+    /// A short lifetime can cut off large state transfers, while a long one lets a peer tie up a
+    /// stream by trickling bytes.
     ///
-    /// Requests share a stream for a minute, and its end interrupts them. So a value below 2
-    /// minutes causes a warning.
+    /// Values below 2 minutes log a warning, because requests share a stream for a minute and are
+    /// interrupted when it expires.
     pub stream_timeout: Option<Duration>,
 
-    /// The networks from which packets and streams are accepted. Packets and streams from other
-    /// networks are dropped and counted.
+    /// The networks to accept packets and streams from. All other traffic is dropped and counted.
     ///
-    /// Default `None`, which accepts all. An empty list accepts none. Outgoing packets and streams
-    /// are not limited.
+    /// Defaults to `None`, which accepts everything; an empty list accepts nothing. Outgoing
+    /// traffic isn't filtered.
     ///
-    /// Go memberlist's `CIDRsAllowed` checks the addresses of members instead. This setting checks
-    /// the source of each packet and stream.
+    /// This checks the source of each packet and stream, unlike Go memberlist's `CIDRsAllowed`,
+    /// which checks member addresses.
     pub allowed: Option<Vec<IpNet>>,
 }
 
 impl NetConfig {
-    /// Creates the default settings for one address; see [`bind_addrs`](Self::bind_addrs).
+    /// Creates the default config for a single address; see [`bind_addrs`](Self::bind_addrs).
     pub fn new(bind_addr: SocketAddr) -> Self {
         Self {
             bind_addrs: vec![bind_addr],
@@ -133,8 +133,7 @@ impl NetConfig {
         }
     }
 
-    /// Returns whether packets and streams from this address are accepted, by
-    /// [`allowed`](Self::allowed).
+    /// Returns whether [`allowed`](Self::allowed) permits packets and streams from `ip`.
     pub fn allows(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         match &self.allowed {

@@ -3,8 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-/// The reason why [`NetTransport::bind`](crate::NetTransport::bind) failed. All sockets are closed
-/// again.
+/// An error from [`NetTransport::bind`](crate::NetTransport::bind). No sockets are left open.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -27,10 +26,10 @@ pub enum BindError {
     /// A timeout is zero, so every stream would fail at once.
     #[error("{name} is zero, so every stream would fail at once; set a longer time")]
     ZeroTimeout {
-        /// The field of [`NetConfig`](crate::NetConfig).
+        /// The name of the [`NetConfig`](crate::NetConfig) field.
         name: &'static str,
     },
-    /// The configured address to advertise is a wildcard such as `0.0.0.0`.
+    /// The configured `advertise_addr` is a wildcard such as `0.0.0.0`.
     #[error("advertise_addr {addr} is a wildcard; set an address that other nodes can reach")]
     UnusableAdvertiseAddr {
         /// The configured address.
@@ -39,28 +38,28 @@ pub enum BindError {
     /// `bind` was called outside a tokio runtime.
     #[error("no tokio runtime; call bind within a runtime that has I/O and time enabled")]
     NoRuntime,
-    /// The operating system refused a socket.
+    /// A socket couldn't be created or bound.
     #[error("could not bind {protocol} {addr}: {source}")]
     Socket {
         /// `"udp"` or `"tcp"`.
         protocol: &'static str,
         /// The address to bind.
         addr: SocketAddr,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// No port for port 0 was found. Each port that was tried was in use for another protocol or
-    /// address.
+    /// Port 0 was requested, but every port tried was already in use for one of the protocols or
+    /// addresses.
     #[error(
         "found no port that is free for both UDP and TCP on all addresses in {attempts} attempts: {last}"
     )]
     NoCommonPort {
         /// The number of ports that were tried.
         attempts: u32,
-        /// The error of the last attempt.
+        /// The error from the last attempt.
         last: Box<BindError>,
     },
-    /// The system did not list its interfaces, so no address to advertise could be chosen for a
+    /// Failed to list the network interfaces while choosing the address to advertise for a
     /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),

@@ -1,5 +1,5 @@
-//! A transport for memberlist with UDP for packets and TCP for streams, on one port. It corresponds
-//! to Go memberlist's `NetTransport`.
+//! A memberlist transport that sends packets over UDP and streams over TCP on a single port, like
+//! Go memberlist's `NetTransport`.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), memberlist_transport_net::BindError> {
@@ -11,9 +11,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! This transport neither encrypts nor authenticates. A source address is what the packet's header
-//! says. So the allow-list ([`NetConfig::allowed`]) stops misconfigured nodes, and not attackers
-//! who forge addresses.
+//! This transport neither encrypts nor authenticates. Source addresses come straight from the
+//! packet header, so the allow-list ([`NetConfig::allowed`]) stops misconfigured nodes, but not
+//! attackers who spoof their address.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]

@@ -1,4 +1,4 @@
-//! The sockets of a transport: binding them, and choosing one for each packet.
+//! Binds the transport's sockets, and picks the right one for each packet.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};

@@ -1,8 +1,7 @@
-//! The source address of packets.
+//! Sends packets from the advertised address.
 //!
-//! A socket on a wildcard address sends from the address that the route prefers. Members drop acks
-//! from any address but the advertised one, so each packet names its source. Only Linux is
-//! supported.
+//! A wildcard socket lets the routing table pick the source address, but members drop acks that
+//! don't come from the advertised one. We therefore set the source on each packet (Linux only).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

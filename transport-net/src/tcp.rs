@@ -1,4 +1,4 @@
-//! Streams: accepting from all listeners in turn, and dialling.
+//! Dials TCP streams, and accepts them from all listeners in turn.
 
 use std::io;
 use std::net::SocketAddr;

@@ -26,32 +26,30 @@ use crate::{BindError, NetConfig, NetStats};
 /// and UDP headers.
 const SAFE_PACKET_BYTES: usize = 1280 - 40 - 8;
 
-/// A stream of [`NetTransport`]: a TCP connection with timeouts.
+/// A [`NetTransport`] stream: a TCP connection with timeouts.
 ///
-/// The limits are [`read_timeout`](NetConfig::read_timeout) and
-/// [`write_timeout`](NetConfig::write_timeout), and [`stream_timeout`](NetConfig::stream_timeout)
-/// if the peer opened the stream.
+/// [`read_timeout`](NetConfig::read_timeout) and [`write_timeout`](NetConfig::write_timeout) apply
+/// to every stream, and [`stream_timeout`](NetConfig::stream_timeout) to inbound ones.
 pub type NetStream = TimedStream<TcpStream>;
 
 /// Carries packets over UDP and streams over TCP, on one port.
 ///
-/// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a
-/// choice:
+/// It implements the [`Transport` contract](Transport#contract) as follows:
 ///
-/// - **A full send buffer**: a packet waits up to 20 ms for room. Then it is dropped, counted in
-///   [`NetStats::packets_dropped_busy`], and reported as sent, since an error would count against
-///   the peer. The same applies at once if the system reports a full send queue (`ENOBUFS`), as
-///   macOS does.
-/// - **Receiving** reads the sockets in turn. Errors that only report the loss of an earlier packet
-///   are counted and skipped. A packet that fills the buffer to its last byte may be truncated, so
-///   it is dropped, unless the buffer has 65,535 bytes or more.
-/// - **Accepting** never returns [`RecvError::Io`]. Errors of one connection are counted and
-///   skipped. After other errors, such as exhausted file descriptors, it backs off for 5 ms, and
-///   doubles the backoff each time up to 1 s.
-/// - **Close** closes the sockets before it returns. Dropping the transport does the same. Open
-///   streams stay open.
+/// - **Sending** waits up to 20 ms for buffer space, then drops the packet and counts it in
+///   [`NetStats::packets_dropped_busy`]. The call still succeeds, because an error would count
+///   against the peer. If the OS reports a full send queue (`ENOBUFS`), as macOS does, this happens
+///   without the wait.
+/// - **Receiving** polls the sockets round-robin. Errors that only report an earlier packet's loss
+///   are counted and skipped. A packet that exactly fills a buffer smaller than 65,535 bytes is
+///   dropped, because it may have been truncated.
+/// - **Accepting** never returns [`RecvError::Io`]. Per-connection errors are counted and skipped.
+///   Others, such as running out of file descriptors, trigger a backoff that doubles from 5 ms up
+///   to 1 s.
+/// - **Closing** or dropping the transport closes its sockets before returning, but leaves existing
+///   streams open.
 ///
-/// Call its methods within the tokio runtime in which it was bound.
+/// Use the transport only within the tokio runtime where it was bound.
 ///
 /// On Linux, packets are sent from the advertised address if the machine has it. Other systems
 /// choose the source address by route, so bind to the advertised address if the two could differ.
@@ -60,10 +58,10 @@ pub struct NetTransport {
 }
 
 impl NetTransport {
-    /// Opens the sockets. The caller must be within a tokio runtime that has I/O and time enabled.
+    /// Binds the sockets. Must be called within a tokio runtime with I/O and time enabled.
     ///
     /// # Errors
-    /// Returns [`BindError`] if the configuration is invalid or the system refuses a socket.
+    /// Returns [`BindError`] if the config is invalid or a socket can't be bound.
     pub fn bind(config: NetConfig) -> Result<Self, BindError> {
         config.validate()?;
         memberlist_transport::StreamTimeouts::warn_if_too_short(config.stream_timeout);
@@ -98,10 +96,10 @@ impl NetTransport {
         })
     }
 
-    /// Binds one address with the defaults of [`NetConfig::new`].
+    /// Binds a single address, using the defaults from [`NetConfig::new`].
     ///
     /// # Errors
-    /// The same as for [`bind`](Self::bind).
+    /// Fails like [`bind`](Self::bind).
     pub fn bind_addr(addr: SocketAddr) -> Result<Self, BindError> {
         Self::bind(NetConfig::new(addr))
     }
@@ -111,7 +109,7 @@ impl NetTransport {
         &self.shared.local_addrs
     }
 
-    /// Returns the size in bytes of the smallest UDP receive buffer, as the system reports it.
+    /// Returns the size of the smallest UDP receive buffer in bytes, as reported by the OS.
     ///
     /// Linux reports twice the usable size. If it is much less than
     /// [`NetConfig::udp_recv_buffer_bytes`], bursts may be lost.
@@ -119,13 +117,12 @@ impl NetTransport {
         self.shared.udp_recv_buffer_bytes
     }
 
-    /// Returns whether packets and streams from this address are accepted, by
-    /// [`NetConfig::allowed`].
+    /// Returns whether [`NetConfig::allowed`] permits packets and streams from `ip`.
     pub fn allows(&self, ip: IpAddr) -> bool {
         self.shared.config.allows(ip)
     }
 
-    /// Returns the counts since the transport was bound.
+    /// Returns a snapshot of the counters, accumulated since binding.
     pub fn stats(&self) -> NetStats {
         self.shared.counters.snapshot()
     }
@@ -220,8 +217,8 @@ impl Transport for NetTransport {
     }
 }
 
-/// The state that concurrent calls share. A call holds the read lock of the sockets for one system
-/// call, and never across an await. So `close` can take the sockets at any time.
+/// State shared between concurrent calls. The sockets' read lock is held for one system call and
+/// never across an await, so `close` can take them at any time.
 pub(crate) struct Shared {
     pub(crate) config: NetConfig,
     pub(crate) advertised: AdvertisedAddr,

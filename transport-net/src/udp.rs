@@ -1,4 +1,4 @@
-//! Packets: choosing the socket to send from, and receiving from all sockets in turn.
+//! Sends each packet from a suitable UDP socket, and receives from all sockets in turn.
 
 use std::future::poll_fn;
 use std::io;
@@ -18,8 +18,8 @@ use crate::sockets::Udp;
 use crate::source::try_send;
 use crate::transport::{Shared, keep_waker, read};
 
-/// How long a packet waits for room in the socket's buffer. A burst takes less, unless the machine
-/// is overloaded. Then the packet is dropped, since gossip repeats updates.
+/// How long a packet waits for socket buffer space. Bursts drain sooner unless the machine is
+/// overloaded, and dropping the packet is fine because gossip repeats updates.
 const MAX_BUFFER_WAIT: Duration = Duration::from_millis(20);
 
 /// The largest UDP payload. A buffer of this size truncates no packet.

@@ -1,8 +1,8 @@
-//! CUBIC that ignores random losses.
+//! A CUBIC variant that doesn't mistake random packet loss for congestion.
 //!
-//! A congested path fills its queue before it drops packets. So a loss counts as random if recent
-//! round trips show no queue. A policer drops packets without any queue, so only a small share of
-//! the bytes may count as randomly lost.
+//! A congested path fills its queue before it drops packets, so we treat a loss as random if recent
+//! round trips show no queueing delay. Because a policer drops packets without queueing them, only
+//! a small fraction of the bytes may be written off this way.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::route::Route;
 /// The delivered bytes that earn one byte of credit. The controller thus ignores up to 1.7 % of
 /// loss.
 const DELIVERED_PER_CREDIT: u64 = 60;
-/// The lost bytes that can be ignored in a row: four datagrams. With more, a flow takes over 75 %
-/// of a policer beside CUBIC.
+/// How many lost bytes can be ignored in a row: four datagrams. Any more, and a flow competing with
+/// CUBIC takes over 75 % of a policed link.
 const MAX_CREDIT_BYTES: u64 = 6_000;
 
 #[derive(Clone)]

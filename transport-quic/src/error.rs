@@ -12,22 +12,21 @@ use tracing::debug;
 
 use crate::{TlsError, raw_keys};
 
-/// The reason why [`QuicTransport::bind`](crate::QuicTransport::bind) failed. The socket is closed
-/// again.
+/// An error from [`QuicTransport::bind`](crate::QuicTransport::bind). No socket is left open.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
     /// A setting is zero or out of range.
     #[error("{name} is {got}; it must be {allowed}")]
     Setting {
-        /// The field of [`QuicConfig`](crate::QuicConfig).
+        /// The name of the [`QuicConfig`](crate::QuicConfig) field.
         name: &'static str,
         /// The configured value.
         got: String,
         /// The allowed values.
         allowed: &'static str,
     },
-    /// The configured address to advertise is a wildcard such as `0.0.0.0`.
+    /// The configured `advertise_addr` is a wildcard such as `0.0.0.0`.
     #[error("advertise_addr {addr} is a wildcard; set an address that other nodes can reach")]
     UnusableAdvertiseAddr {
         /// The configured address.
@@ -39,24 +38,23 @@ pub enum BindError {
     /// `bind` was called outside a tokio runtime.
     #[error("no tokio runtime; call bind within a runtime that has I/O and time enabled")]
     NoRuntime,
-    /// The operating system refused the socket.
+    /// The socket couldn't be created or bound.
     #[error("could not bind udp {addr}: {source}")]
     Socket {
         /// The address to bind.
         addr: SocketAddr,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The operating system refused the TCP port that
-    /// [`shows_crashes`](crate::QuicConfig::shows_crashes) needs.
+    /// The TCP port for [`shows_crashes`](crate::QuicConfig::shows_crashes) couldn't be bound.
     #[error("could not bind tcp {addr}, which `shows_crashes` needs: {source}")]
     CrashPort {
         /// The address to bind.
         addr: SocketAddr,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The system did not list its interfaces, so no address to advertise could be chosen for a
+    /// Failed to list the network interfaces while choosing the address to advertise for a
     /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),

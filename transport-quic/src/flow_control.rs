@@ -1,4 +1,4 @@
-//! The receive windows, which limit the unread bytes that a peer may send.
+//! Receive windows, which limit how much unread data a peer may send.
 //!
 //! Without certificates, the endpoint starts each connection with [`MAX_PROOF_BYTES`]. The key
 //! proof then widens the window to [`CONNECTION_WINDOW_BYTES`].

@@ -1,8 +1,6 @@
-//! Properties of the parsers, for the fuzz target `quic` and for the tests below. This is not a
-//! stable API.
+//! Parser property checks for the `quic` fuzz target and the tests below. Not a stable API.
 //!
-//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted
-//! the bytes.
+//! Each check returns whether the parser accepted the input, and panics if a property is violated.
 
 use std::net::SocketAddr;
 
@@ -14,7 +12,7 @@ const OTHER_BINDING: Binding = Binding([8; 32]);
 const SECRETS: [Secret; 2] = [[1; 32], [2; 32]];
 const OTHER_SECRET: Secret = [3; 32];
 
-/// Checks bytes as a hello, as an offer of keys, and as the answer to an offer.
+/// Checks `bytes` as a hello, a key offer, and a response to an offer.
 pub fn check_greeting(bytes: &[u8]) -> bool {
     let addr = hello::decode(bytes);
     assert!(addr.is_none_or(|addr| bytes.starts_with(&hello::encode(addr))));

@@ -1,12 +1,11 @@
-//! TCP connections that show the exit of a process.
+//! Detects that a peer's process has exited, which QUIC alone can't do.
 //!
-//! When a process exits, the kernel closes its TCP connections, but sends nothing for its UDP
-//! socket. So a node with [`shows_crashes`](crate::QuicConfig::shows_crashes) also listens on the
-//! TCP port with the number of its UDP port. An idle stream is a TCP connection to that port. The
-//! peers agree on it over QUIC, so only authenticated peers can open one:
+//! When a process exits, the kernel closes its TCP connections but sends nothing for its UDP
+//! socket. A node with [`shows_crashes`](crate::QuicConfig::shows_crashes) therefore also listens
+//! on TCP, on the same port number, and uses connections to that port as idle streams. They are
+//! negotiated over QUIC, so only authenticated peers can open one:
 //!
-//! 1. The dialling side sends a byte on its QUIC stream. The accepting side answers with a random
-//!    token.
+//! 1. The dialling side sends a byte on its QUIC stream, and gets a random token in reply.
 //! 2. The dialling side connects to the TCP port and sends the token.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! QUIC on the packets of an in-memory network, for the fault search and for tests in virtual time.
+//! Runs QUIC over an in-memory network, for the fault search and virtual-time tests.
 
 #![cfg_attr(
     not(feature = "in-memory"),
@@ -32,8 +32,8 @@ impl MemoryHost {
 }
 
 impl crate::QuicConfig {
-    /// Creates settings without certificates, whose datagrams are the packets of `host`. This is
-    /// not a stable API.
+    /// Creates a config without certificates that sends its datagrams through `host`. Not a stable
+    /// API.
     #[cfg(feature = "in-memory")]
     #[doc(hidden)]
     pub fn in_memory(

@@ -1,7 +1,6 @@
 //! TLS without certificates: the accepting side presents a new raw public key (RFC 7250).
 //!
-//! Such a handshake encrypts the connection, but authenticates no peer. The
-//! [key proof](crate::key_proof) does that.
+//! This encrypts the connection, but leaves authentication to the [key proof](crate::key_proof).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The backoff after errors of the UDP socket. quinn would close its endpoint at the first error,
-//! so it gets none.
+//! Hides UDP socket errors from quinn, which would close its endpoint on the first one, and backs
+//! off instead.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

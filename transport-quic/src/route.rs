@@ -1,8 +1,8 @@
-//! The shortest round trip of a connection's current route.
+//! Tracks the minimum round-trip time across route changes.
 //!
-//! quinn's minimum never rises, so a longer route would look like a permanent queue. The queue of
-//! other flows varies, and a route does not. So steady, slow round trips on an idle connection
-//! become the new minimum.
+//! quinn's minimum never rises, so a longer route would look like a permanent queue. Queueing delay
+//! from other flows varies while a route's latency doesn't, so we adopt slow but steady round trips
+//! on an idle connection as the new minimum.
 
 use std::time::{Duration, Instant};
 

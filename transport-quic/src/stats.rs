@@ -1,4 +1,4 @@
-//! Counters of a transport, and the state of its connections.
+//! Transport counters and per-connection statistics.
 
 use std::net::SocketAddr;
 use std::time::Duration;

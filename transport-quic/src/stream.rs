@@ -16,15 +16,16 @@ use crate::connection::StreamGuard;
 use crate::driver::defer_wake;
 use crate::error::DialError;
 
-/// A stream of [`QuicTransport`](crate::QuicTransport) with timeouts.
+/// A [`QuicTransport`](crate::QuicTransport) stream with timeouts.
 ///
-/// The limits are [`read_timeout`](crate::QuicConfig::read_timeout) and
-/// [`write_timeout`](crate::QuicConfig::write_timeout), and
-/// [`stream_timeout`](crate::QuicConfig::stream_timeout) if the peer opened the stream.
+/// [`read_timeout`](crate::QuicConfig::read_timeout) and
+/// [`write_timeout`](crate::QuicConfig::write_timeout) apply to every stream, and
+/// [`stream_timeout`](crate::QuicConfig::stream_timeout) to inbound ones.
 pub type QuicStream = TimedStream<BiStream>;
 
-/// Both halves of a bidirectional QUIC stream. Dropping it ends the writing half after the written
-/// bytes, and discards unread bytes.
+/// Both halves of a bidirectional QUIC stream.
+///
+/// Dropping it discards unread data, and closes the write half once the written data is sent.
 pub struct BiStream {
     /// `None` while it is dropped.
     send: Option<SendStream>,

@@ -1,4 +1,4 @@
-//! The settings of a transport.
+//! Transport configuration.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,97 +8,97 @@ use memberlist_transport_tls::TlsConfig;
 
 use crate::error::BindError;
 
-/// The settings of a [`TcpTransport`](crate::TcpTransport). [`TcpConfig::new`] creates them with
-/// defaults.
+/// Configuration for a [`TcpTransport`](crate::TcpTransport). Start from the defaults with
+/// [`TcpConfig::new`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TcpConfig {
     /// The TCP address to bind. Port 0 selects a free port. `[::]` also accepts IPv4.
     pub bind_addr: SocketAddr,
 
-    /// The address at which other nodes reach this node. Port 0 stands for the bound port. Set it
-    /// behind a port mapping.
+    /// The address that other nodes use to reach this one.
     ///
-    /// Default `None`: `bind_addr`. If that is a wildcard such as `0.0.0.0`, the transport chooses
-    /// an address of this machine by the rules of
-    /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr). It chooses again when the
+    /// Set this behind a port mapping. Port 0 means the bound port.
+    ///
+    /// Defaults to `None`, which uses `bind_addr`. For a wildcard such as `0.0.0.0`, the transport
+    /// picks a local address using
+    /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr), and picks again when the
     /// machine's addresses change.
     pub advertise_addr: Option<SocketAddr>,
 
-    /// This node's certificate and the CAs that it trusts. Default `None`: traffic is not encrypted
-    /// by the transport.
+    /// This node's certificate and trusted CAs. Defaults to `None`, which disables TLS.
     ///
-    /// All nodes of a cluster must have TLS, or none.
-    /// [`TcpTransport::reload`](crate::TcpTransport::reload) changes the certificates while the
-    /// node runs.
+    /// TLS must be enabled on all nodes or on none. Use
+    /// [`TcpTransport::reload`](crate::TcpTransport::reload) to replace the certificates at run
+    /// time.
     pub tls: Option<TlsConfig>,
 
-    /// How long it may take to open a connection, in either direction. Default 5 s.
+    /// The timeout for establishing an inbound or outbound connection. Defaults to 5 s.
     ///
-    /// If lower, connections over slow links may fail. If higher, silent peers hold handshakes for
-    /// longer.
+    /// A short timeout can fail connections on slow links, while a long one lets silent peers tie
+    /// up handshake slots.
     pub handshake_timeout: Duration,
 
-    /// How long a connection for packets stays open without use. Default 60 s.
+    /// How long an unused packet connection stays open. Defaults to 60 s.
     ///
-    /// If lower, packets need new connections more often. If higher, unused connections occupy
-    /// memory for longer.
+    /// A shorter timeout causes more reconnects, while a longer one keeps unused connections in
+    /// memory.
     pub idle_timeout: Duration,
 
-    /// The maximum number of connections for packets, at least 2. Default 4096.
+    /// The maximum number of packet connections, at least 2. Defaults to 4096.
     ///
-    /// Half of the process's limit of file descriptors applies if that is less. At the limit, a new
-    /// connection closes the one that was unused for the longest time. The same happens when the
-    /// process has no free descriptor.
+    /// This is capped at half the process's file descriptor limit. At the limit, or when the
+    /// process runs out of descriptors, a new connection evicts the least recently used one.
     ///
     /// Inbound connections without a certificate or an accepted packet are closed first.
     pub max_connections: usize,
 
-    /// The maximum number of connections for packets that one IP address may open to this node.
-    /// Default 1024.
+    /// The maximum number of inbound packet connections per IP address. Defaults to 1024.
     ///
     /// All nodes behind one NAT share this limit.
     pub max_connections_per_source: usize,
 
-    /// The maximum number of concurrent inbound handshakes. Default 256.
+    /// The maximum number of concurrent inbound handshakes. Defaults to 256.
     ///
-    /// At the limit, a new handshake ends the oldest one, which is counted.
+    /// At the limit, a new handshake evicts the oldest one. Evictions are counted.
     pub max_handshakes: usize,
 
-    /// The maximum number of concurrent inbound handshakes from one IPv4 address, or from one /64
-    /// network of IPv6. Default 64. A further one is closed and counted.
+    /// The maximum number of concurrent inbound handshakes per IPv4 address or IPv6 /64 network.
+    ///
+    /// Defaults to 64. Excess connections are closed and counted.
     pub max_handshakes_per_source: usize,
 
-    /// The maximum number of open streams that peers opened. Default 1024. A further one is closed
-    /// and counted.
+    /// The maximum number of concurrent inbound streams.
+    ///
+    /// Defaults to 1024. Excess streams are closed and counted.
     pub max_inbound_streams: usize,
 
-    /// The maximum number of packets to one peer that wait for a connection. Default 64.
+    /// The maximum number of packets queued per peer while connecting. Defaults to 64.
     ///
-    /// Packets wait for at most 1 s, and all of them together have at most 4 MiB. At a limit, a new
-    /// packet replaces the oldest one.
+    /// Packets wait for up to 1 s, and all queues together hold at most 4 MiB. When a queue is
+    /// full, its oldest packet is dropped.
     pub max_packets_waiting: usize,
 
-    /// The maximum number of received packets that the node has not read yet. Default 4096.
+    /// The capacity of the receive queue, in packets. Defaults to 4096.
     ///
-    /// Further packets are dropped. One connection may fill a quarter of the queue.
+    /// A full queue drops new packets. One connection can use at most a quarter of it.
     pub max_packets_received: usize,
 
-    /// How long a read may wait for data, on any stream. Default 60 s.
+    /// How long a stream read may wait for data. Defaults to 60 s.
     pub read_timeout: Duration,
 
-    /// How long a write may wait for buffer space, on any stream. Default 60 s.
+    /// How long a stream write may wait for buffer space. Defaults to 60 s.
     pub write_timeout: Duration,
 
-    /// How long a stream that a peer opened may exist. Default 5 minutes. `None` sets no limit.
+    /// The maximum lifetime of an inbound stream, or `None` for no limit. Defaults to 5 minutes.
     ///
-    /// Requests share a stream for a minute, and its end interrupts them. So a value below 2
-    /// minutes causes a warning.
+    /// Values below 2 minutes log a warning, because requests share a stream for a minute and are
+    /// interrupted when it expires.
     pub stream_timeout: Option<Duration>,
 }
 
 impl TcpConfig {
-    /// Creates the default settings, without TLS.
+    /// Creates the default config, without TLS.
     pub fn new(bind_addr: SocketAddr) -> Self {
         Self {
             bind_addr,

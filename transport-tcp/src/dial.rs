@@ -283,8 +283,8 @@ impl Shared {
 
     /// Gets a connection for a stream.
     ///
-    /// A peer that has dialled this node may accept no connections, and a proxy would hide that. So
-    /// such a peer is asked to open the stream. If that fails or is late, this node dials as well.
+    /// A peer that dialled this node might not accept connections, and a proxy would hide that, so
+    /// we ask the peer to open the stream. If that fails or is slow, we dial as well.
     async fn connect_for_stream(
         &self,
         to: SocketAddr,

@@ -1,4 +1,4 @@
-//! The part of a transport that does not depend on the source of its connections.
+//! Transport logic that is the same wherever the connections come from.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

@@ -1,4 +1,4 @@
-//! Errors of the transport.
+//! Transport errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,15 +7,15 @@ use std::time::Duration;
 use memberlist_transport::HandshakeRejection;
 use memberlist_transport_tls::alerts;
 
-/// The reason why [`TcpTransport::bind`](crate::TcpTransport::bind) or
-/// [`StreamTransport::new`](crate::streams::StreamTransport::new) failed.
+/// An error from [`TcpTransport::bind`](crate::TcpTransport::bind) or
+/// [`StreamTransport::new`](crate::streams::StreamTransport::new).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
     /// A setting is too small.
     #[error("{name} is {got}; it must be {least} or more")]
     TooSmall {
-        /// The field of [`TcpConfig`](crate::TcpConfig).
+        /// The name of the [`TcpConfig`](crate::TcpConfig) field.
         name: &'static str,
         /// The configured value.
         got: usize,
@@ -25,10 +25,10 @@ pub enum BindError {
     /// A timeout is zero.
     #[error("{name} is zero; set a longer time")]
     ZeroTimeout {
-        /// The field of [`TcpConfig`](crate::TcpConfig).
+        /// The name of the [`TcpConfig`](crate::TcpConfig) field.
         name: &'static str,
     },
-    /// The configured address to advertise is a wildcard such as `0.0.0.0`.
+    /// The configured `advertise_addr` is a wildcard such as `0.0.0.0`.
     #[error("advertise_addr {addr} is a wildcard; set an address that other nodes can reach")]
     UnusableAdvertiseAddr {
         /// The configured address.
@@ -37,20 +37,19 @@ pub enum BindError {
     /// The transport was created outside a tokio runtime.
     #[error("no tokio runtime; call bind within a runtime that has I/O and time enabled")]
     NoRuntime,
-    /// The operating system refused the socket.
+    /// The socket couldn't be created or bound.
     #[error("could not bind tcp {addr}: {source}")]
     Socket {
         /// The address to bind.
         addr: SocketAddr,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The system did not list its interfaces, so no address to advertise could be chosen for a
+    /// Failed to list the network interfaces while choosing the address to advertise for a
     /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),
-    /// The address that a `StreamTransport` must advertise is a wildcard or a multicast address, or
-    /// has port 0.
+    /// A `StreamTransport`'s advertised address is a wildcard or multicast address, or has port 0.
     #[error(
         "advertise_addr {addr} is not the address of one node; set its IP address and its port"
     )]

@@ -1,8 +1,6 @@
-//! Properties of the parsers, for the fuzz target `tcp` and for the property tests below. This is
-//! not a stable API.
+//! Parser property checks for the `tcp` fuzz target and the tests below. Not a stable API.
 //!
-//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted
-//! the bytes.
+//! Each check returns whether the parser accepted the input, and panics if a property is violated.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -61,10 +59,9 @@ pub fn check_hello(bytes: &[u8]) -> bool {
     true
 }
 
-/// Checks that the frames do not depend on the pieces in which they arrive, and that they survive a
-/// round trip.
+/// Checks that frames decode the same however the input is chunked, and survive a round trip.
 ///
-/// The lengths of the pieces repeat. At least one must be above 0.
+/// The chunk lengths in `pieces` are cycled, and at least one must be above 0.
 pub fn check_frames(bytes: &[u8], pieces: &[usize]) -> bool {
     let frames = Frames::receive(bytes, AT_ONCE);
     assert_eq!(Frames::receive(bytes, pieces), frames);

@@ -1,11 +1,11 @@
-//! The first bytes of each connection.
+//! The hello, which identifies a new connection's purpose and sender.
 //!
 //! ```text
 //! "mbrlist1"  kind: 1 byte  IP: 16 bytes  port: 2 bytes  token: 16 bytes
 //! ```
 //!
-//! The dialling side sends them, after the TLS handshake if there is one. The address is the one
-//! that it advertises. An IPv4 address is written as an IPv4-mapped IPv6 address.
+//! The dialling side sends it first, after the TLS handshake if there is one. It carries that
+//! side's advertised address, with IPv4 encoded as IPv4-mapped IPv6.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

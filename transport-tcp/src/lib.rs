@@ -1,6 +1,6 @@
-//! A transport for memberlist that needs only TCP, on one port.
+//! A memberlist transport that needs only a single TCP port.
 //!
-//! Use it where a firewall, a load balancer or a service mesh passes no UDP. Traffic is plain, or
+//! Use it where a firewall, load balancer or service mesh blocks UDP. Traffic can optionally be
 //! encrypted with mutual TLS 1.3.
 //!
 //! ```no_run
@@ -14,13 +14,11 @@
 //! ```
 //!
 //! - All packets between two nodes use one connection, which stays open while it is used.
-//! - Each stream has a connection of its own. So a slow reader delays neither packets nor other
-//!   streams.
-//! - A node behind NAT or a firewall can open connections, and others use these to reach it; see
+//! - Each stream gets its own connection, so a slow reader can't delay packets or other streams.
+//! - A node behind NAT or a firewall is reachable over the connections that it opens; see
 //!   [`TcpTransport`].
 //!
-//! The module [`streams`] runs the same protocol over streams that the application dials and
-//! accepts itself.
+//! The [`streams`] module runs the same protocol over streams that you dial and accept yourself.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]

@@ -1,7 +1,8 @@
-//! Judges a connection by whether its peer answers.
+//! Detects connections that have silently died.
 //!
-//! A NAT can lose a connection without a reset, and a proxy acknowledges bytes that never arrive.
-//! So only data from the peer counts. A connection without traffic costs no timer and no ping.
+//! A NAT can drop a connection without a reset, and a proxy can acknowledge bytes that never
+//! arrive, so only data from the peer proves liveness. Idle connections need neither timers nor
+//! pings.
 
 use std::time::Duration;
 

@@ -20,20 +20,19 @@ pub(crate) const CATALOGUE: Catalogue = Catalogue {
 };
 
 impl TcpTransport {
-    /// Writes the transport's metrics to the current recorder of the `metrics` facade.
+    /// Writes the transport's metrics to the current `metrics` recorder.
     ///
-    /// A node writes them by itself, so most programs need no call. From the first call on, the
-    /// node leaves the writing to the caller. The method needs the cargo feature `metrics`, for
-    /// programs with `metrics` 0.24. With the feature `metrics-0-25`, it also writes to the
-    /// recorder of `metrics` 0.25.
+    /// Most programs don't need this, because the node writes them automatically. Once you call it,
+    /// the node stops doing so and leaves it to you. Requires the `metrics` feature, which targets
+    /// `metrics` 0.24; with `metrics-0-25`, it also writes to the 0.25 recorder.
     ///
     /// | name | kind | value |
     /// |---|---|---|
     /// | `memberlist.tcp.` and a field of [`TcpStats`] | counter | increase since the last call |
     /// | `memberlist.tcp.connections` | gauge | open connections for packets |
     ///
-    /// All series have the labels of the node that uses this transport. If the node has none, they
-    /// have the label `node` with its name or address.
+    /// Every series carries the node's labels or, if it has none, a `node` label with its name or
+    /// address.
     pub fn record_metrics(&self) {
         self.endpoint.shared.series.set_manual();
         self.endpoint.record_metrics(self.own_name(), self.local_addr());
@@ -41,7 +40,7 @@ impl TcpTransport {
 
     /// Describes the metrics and their units to the current recorder.
     ///
-    /// The first call of [`record_metrics`](Self::record_metrics) does that too.
+    /// The first call to [`record_metrics`](Self::record_metrics) does this for you.
     pub fn describe_metrics(&self) {
         self.endpoint.shared.series.describe_catalogue();
     }

@@ -1,4 +1,4 @@
-//! Sends and receives packets over the connections of the pool.
+//! Sends and receives packets over pooled connections.
 
 use std::io;
 use std::net::SocketAddr;

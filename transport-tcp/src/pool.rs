@@ -1,8 +1,8 @@
-//! The connections for packets, by the advertised address of the peer.
+//! The pool of packet connections, keyed by the peer's advertised address.
 //!
-//! The peer of an inbound connection only claims its address. A certificate or a verified name
-//! proves that the peer is a member, and so does a packet that the node has accepted. Without a
-//! proof, a connection gets packets only if a dial to the address fails or is late.
+//! An inbound peer can claim any address, so it must prove that it is a member with a certificate,
+//! a verified name, or a packet that the node accepts. Until then, we send packets on its
+//! connection only if dialling the address fails or is slow.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Replaces or closes connections after a reload of the certificates, and after their expiry.
+//! Replaces or closes connections when certificates are reloaded or expire.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Streams to nodes that have dialled this node.
+//! Opens streams to nodes that can only dial out.
 //!
-//! Behind NAT or a firewall, such a node accepts no connections. So the other side sends a request
-//! over the connection for packets. The node then opens the stream, with the token of the request.
+//! A node behind NAT or a firewall can't accept connections, so we send it a request over the
+//! packet connection that it opened. It then dials the stream itself, and presents the request's
+//! token.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Measures the round trip of a connection with its pings.
+//! Measures a connection's round-trip time from its pings.
 
 use std::time::Duration;
 

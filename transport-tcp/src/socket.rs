@@ -1,4 +1,4 @@
-//! The socket of a connection for packets. Any task can write to it without waiting.
+//! A packet connection's socket, which any task can write to without blocking.
 
 use std::io;
 use std::net::Shutdown;

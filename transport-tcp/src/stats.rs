@@ -1,4 +1,4 @@
-//! Counters of a transport.
+//! Transport counters.
 
 memberlist_transport::counters! {
     /// Counts since the transport was bound. [`TcpTransport::stats`](crate::TcpTransport::stats)

@@ -1,4 +1,4 @@
-//! The connection of one stream.
+//! The connection underlying a stream.
 
 use std::io;
 use std::pin::Pin;
@@ -15,15 +15,15 @@ use crate::certificates::Certificates;
 use crate::socket::Socket;
 use crate::streams::{PolledStream, SuppliedStream};
 
-/// A stream of [`TcpTransport`](crate::TcpTransport) or
-/// [`StreamTransport`](crate::streams::StreamTransport), with timeouts.
+/// A [`TcpTransport`](crate::TcpTransport) or [`StreamTransport`](crate::streams::StreamTransport)
+/// stream with timeouts.
 ///
-/// The limits are [`read_timeout`](crate::TcpConfig::read_timeout) and
-/// [`write_timeout`](crate::TcpConfig::write_timeout), and
-/// [`stream_timeout`](crate::TcpConfig::stream_timeout) if the peer opened the stream.
+/// [`read_timeout`](crate::TcpConfig::read_timeout) and
+/// [`write_timeout`](crate::TcpConfig::write_timeout) apply to every stream, and
+/// [`stream_timeout`](crate::TcpConfig::stream_timeout) to inbound ones.
 pub type TcpStream = TimedStream<TcpLink>;
 
-/// A TCP connection, with or without TLS, or a stream of the application.
+/// A TCP connection, with or without TLS, or an application-provided stream.
 #[derive(Debug)]
 pub struct TcpLink {
     link: Link,

@@ -1,5 +1,4 @@
-//! The tokens of this node's requests for a stream. A token links the peer's new connection to its
-//! request.
+//! Tokens that match a peer's new connection to the stream request that this node sent.
 
 use std::collections::HashMap;
 use std::io;

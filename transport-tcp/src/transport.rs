@@ -28,24 +28,22 @@ const LISTEN_BACKLOG: i32 = 1024;
 
 /// Carries packets and streams over TCP, on one port.
 ///
-/// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a
-/// choice:
+/// It implements the [`Transport` contract](Transport#contract) as follows:
 ///
-/// - **Packets** between two nodes share one connection. If the peer reads too slowly, packets to
-///   it are dropped and counted. Packets to other peers are not delayed.
-/// - **Streams** have a connection each. A node sends many reliable messages over one stream.
-/// - **NAT and firewalls**: a node that accepts no connections can join, and other nodes reach it
-///   over the connections that it has opened. For a stream, they ask it over this connection to
-///   open one.
-/// - **Peers** are identified by their advertised address, never by the source IP of a connection.
-///   An inbound connection gets the packets to this address after a proof: a certificate, or a
-///   packet that the node has [accepted](Transport::confirm_packet). Without a proof, it gets them
-///   only if a dial fails or takes over 250 ms.
-/// - **Silent connections** are replaced. After 300 ms without an answer, the next packet is
-///   followed by a ping. The transport dials again if the ping is not answered within 500 ms, or
-///   three round trips if these take longer.
+/// - **Packets** between two nodes share one connection. If a peer reads too slowly, its packets
+///   are dropped and counted, without delaying other peers.
+/// - **Streams** each get their own connection, and one stream carries many reliable messages.
+/// - **NAT and firewalls**: a node that can't accept connections can still join. Others reach it
+///   over the connections that it opened, and ask it to dial back when they need a stream.
+/// - **Peers** are identified by their advertised address, never by source IP. An inbound
+///   connection carries packets for that address once it has presented a certificate or a packet
+///   that the node [accepted](Transport::confirm_packet). Until then, it is used only if a dial
+///   fails or takes over 250 ms.
+/// - **Silent connections** are replaced. After 300 ms without a response, the transport follows
+///   the next packet with a ping, and redials unless it gets a reply within 500 ms or three round
+///   trips, whichever is longer.
 ///
-/// Call its methods within the tokio runtime in which it was bound.
+/// Use the transport only within the tokio runtime where it was bound.
 ///
 /// # NAT and proxies
 ///
@@ -65,10 +63,10 @@ pub struct TcpTransport {
 }
 
 impl TcpTransport {
-    /// Opens the socket. The caller must be within a tokio runtime that has I/O and time enabled.
+    /// Binds the socket. Must be called within a tokio runtime with I/O and time enabled.
     ///
     /// # Errors
-    /// Returns [`BindError`] if the configuration is invalid or the system refuses the socket.
+    /// Returns [`BindError`] if the config is invalid or the socket can't be bound.
     pub fn bind(config: TcpConfig) -> Result<Self, BindError> {
         config.validate()?;
         memberlist_transport::StreamTimeouts::warn_if_too_short(config.stream_timeout);
@@ -95,10 +93,10 @@ impl TcpTransport {
         Ok(Self { endpoint, local: local.addr, advertised, tasks })
     }
 
-    /// Binds a transport without TLS, with the defaults of [`TcpConfig::new`].
+    /// Binds a transport without TLS, using the defaults from [`TcpConfig::new`].
     ///
     /// # Errors
-    /// The same as for [`bind`](Self::bind).
+    /// Fails like [`bind`](Self::bind).
     pub fn bind_addr(addr: SocketAddr) -> Result<Self, BindError> {
         Self::bind(TcpConfig::new(addr))
     }
@@ -108,36 +106,35 @@ impl TcpTransport {
         self.local
     }
 
-    /// Returns the counts since the transport was bound.
+    /// Returns a snapshot of the counters, accumulated since binding.
     pub fn stats(&self) -> TcpStats {
         self.endpoint.shared.counters.snapshot()
     }
 
-    /// Returns the number of open connections for packets.
+    /// Returns the number of open packet connections.
     pub fn connection_count(&self) -> usize {
         self.endpoint.connection_count()
     }
 
     /// Replaces the certificates.
     ///
-    /// Connections of peers that the new certificates reject are closed at once. The others are
-    /// replaced when they are used next, or after 6 s. If the peer rejects the new certificate, the
-    /// old connection stays in use for packets, but new streams fail. A connection is closed after
-    /// 10 s if only a new handshake can check its peer, as with custom verifiers.
+    /// Peers that the new config rejects are disconnected immediately, and other connections are
+    /// replaced on next use or after 6 s. If a peer rejects the new certificate, packets keep using
+    /// the old connection but new streams fail. If only a new handshake can verify the peer, as
+    /// with custom verifiers, the old connection is closed after 10 s.
     ///
-    /// Open streams keep their certificates. So after all nodes have those of a new CA, wait 70 s
-    /// and the time of the longest call before you remove the old CA.
+    /// Open streams keep their old certificates. Once every node has switched to a new CA, wait 70
+    /// s plus the duration of your longest call before removing the old one.
     ///
     /// A certificate that is not valid yet takes effect when it becomes valid.
     ///
     /// # Errors
-    /// The same as for [`Reloader::reload`]. The node then keeps its current certificates.
+    /// Fails like [`Reloader::reload`], in which case the node keeps its current certificates.
     pub fn reload(&self, tls: TlsConfig) -> Result<(), TlsError> {
         self.endpoint.shared.reloader.reload(tls).map(drop)
     }
 
-    /// Returns the handle that reloads certificates from files, and [watches](Reloader::watch) the
-    /// files.
+    /// Returns a handle for reloading and [watching](Reloader::watch) certificate files.
     pub fn reloader(&self) -> &Reloader {
         &self.endpoint.shared.reloader
     }

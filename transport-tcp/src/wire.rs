@@ -1,4 +1,4 @@
-//! The bytes of a connection for packets: framing, TLS, and writing without waiting.
+//! Framing, TLS and non-blocking writes for packet connections.
 //!
 //! ```text
 //! length: 2 bytes, big-endian   packet

@@ -14,7 +14,7 @@ pub enum TlsError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The text is not valid PEM.

@@ -1,17 +1,16 @@
-//! The interface between memberlist and the network.
+//! The transport layer between memberlist and the network.
 //!
-//! A [`Transport`] carries *packets* and *streams*. Packets may be lost, duplicated or reordered.
-//! Streams are reliable. The trait does not depend on the protocol that runs over it.
+//! A [`Transport`] carries reliable *streams*, and *packets* that may be lost, duplicated or
+//! reordered. The trait is independent of the protocol that runs over it.
 //!
-//! - [`Transport`] is the trait. Its documentation is the contract for implementations.
-//! - [`Wrapper`] changes or observes a part of another transport.
-//! - [`memory`] is a network inside the process, with delay, loss and partitions, for tests.
+//! - [`Transport`] documents the contract that implementations must follow.
+//! - [`Wrapper`] intercepts selected calls to another transport.
+//! - [`memory`] is an in-process test network with latency, packet loss and partitions.
 //! - [`ip`], [`TimedStream`], [`concerns_one_peer`] and [`counters!`] are shared by transports over
 //!   IP sockets.
 //! - [`conformance`] checks an implementation against the contract.
 //!
-//! Items that this reference hides are shared by the crates of this library. They can change in any
-//! release.
+//! Hidden items are internal to this library's crates, and can change in any release.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]
@@ -51,7 +50,7 @@ use std::{fmt, io};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A string that is cheap to clone. Node names use it.
+/// A cheaply cloneable string, used for node names.
 pub use ecow::EcoString;
 
 pub use addr::canonical_addr;
@@ -82,7 +81,7 @@ pub use wrapper::{StreamInfo, StreamWrapper, Wrapped, WrappedStream, Wrapper};
 pub struct Destination {
     /// The peer's advertised address.
     pub addr: SocketAddr,
-    /// The member's name, if the caller knows it. A clone of the name is cheap.
+    /// The member's name, if the caller knows it. Cheap to clone.
     pub name: Option<EcoString>,
 }
 
@@ -104,11 +103,11 @@ impl fmt::Display for Destination {
 /// The sender of a packet or stream.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Source {
-    /// The sender's address as the transport sees it. An answer to a packet can be sent to this
-    /// address. For a stream it may be an ephemeral port.
+    /// The sender's address as seen by the transport. You can reply to a packet at this address,
+    /// but a stream may come from an ephemeral port.
     pub addr: SocketAddr,
-    /// The name that the transport has *verified*, for example with a certificate. `None` if it
-    /// verifies no names. A name that the peer only claims never appears here.
+    /// The name that the transport has *verified*, for example with a certificate, or `None` if it
+    /// doesn't verify names. A name that the peer merely claims never appears here.
     pub authenticated_name: Option<EcoString>,
 }
 
@@ -118,10 +117,10 @@ impl From<SocketAddr> for Source {
     }
 }
 
-/// A stream or connection without time limits, of any type. See [`Transport::make_idle`].
+/// A type-erased stream or connection without timeouts. See [`Transport::make_idle`].
 pub type IdleStream = Box<dyn ReadWrite>;
 
-/// A type that can be read and written. All such types implement it.
+/// An async reader and writer. Implemented automatically for all such types.
 pub trait ReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for S {}
@@ -133,37 +132,36 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for S {}
 ///
 /// # Contract
 ///
-/// **Packets** are datagrams. They may be lost, repeated or reordered without an error. A packet
-/// that arrives is whole: never a part of a packet, and never two packets joined. A packet of zero
-/// bytes is never delivered. Packets between two nodes do not wait for an open stream between them.
+/// **Packets** are datagrams, and may be silently lost, duplicated or reordered. They are never
+/// truncated or merged, and empty packets are never delivered. An open stream between two nodes
+/// doesn't block their packets.
 ///
-/// **Streams** are bidirectional and reliable, as TCP connections are.
-/// - Each direction is closed on its own by `shutdown`. After the peer's `shutdown`, a read returns
-///   0 bytes.
+/// **Streams** are bidirectional and reliable, like TCP connections.
+/// - `shutdown` closes only the write half, after which the peer's reads reach EOF.
 /// - Dropping a stream without `shutdown` may discard bytes that the peer has not read. The peer's
 ///   reads and writes then end, with or without an error.
-/// - The dialling side writes first. The accepting side may see a stream only when its first byte
-///   or its end arrives.
-/// - Packets and streams have no common order, and neither have two streams.
+/// - The dialling side writes first. The accepting side might not see the stream until its first
+///   byte or EOF arrives.
+/// - There is no ordering between packets and streams, or between two streams.
 ///
-/// **Limits.** A packet of at most [`max_packet_bytes`](Self::max_packet_bytes) is never refused
-/// with [`SendError::TooLarge`]. An implementation bounds its own queues. It drops *packets*, not
-/// streams, when a queue is full.
+/// **Limits.** A packet of at most [`max_packet_bytes`](Self::max_packet_bytes) never fails with
+/// [`SendError::TooLarge`]. Implementations must bound their queues, and drop *packets* rather than
+/// streams when one is full.
 ///
-/// **Cancel safety.** Every future may be dropped before it is ready. A later call still receives
-/// the packets and inbound streams. A cancelled dial leaves no stream open.
+/// **Cancel safety.** Every future may be dropped before it completes, without losing inbound
+/// packets or streams. A cancelled dial must not leave a stream open.
 ///
-/// **Concurrency.** All methods may be called at the same time, with one exception:
-/// [`poll_recv_packet`](Self::poll_recv_packet) and [`accept_stream`](Self::accept_stream) have one
-/// caller each, since only the last waker is kept.
+/// **Concurrency.** All methods may be called concurrently, except that
+/// [`poll_recv_packet`](Self::poll_recv_packet) and [`accept_stream`](Self::accept_stream) each
+/// have a single caller, because only the latest waker is kept.
 ///
-/// **Close.** When [`close`](Self::close) returns, the local ports are free, nothing more is
-/// received or sent, and waiting calls have returned `Closed`. It may be called more than once.
-/// Streams that were returned before belong to the caller, and `close` need not end them.
+/// **Close.** Once [`close`](Self::close) returns, the local ports are free, nothing more is sent
+/// or received, and pending calls have returned `Closed`. It may be called more than once. Streams
+/// already handed out belong to the caller, and may stay open.
 ///
 /// **Addresses** are canonical: an IPv4 address never appears as an IPv4-mapped IPv6 address.
 ///
-/// The suite in [`conformance`] checks this contract, as far as a test can.
+/// The [`conformance`] suite checks the testable parts of this contract.
 pub trait Transport: Send + Sync + 'static {
     /// A reliable stream to a peer.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
@@ -173,9 +171,9 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Sends one packet.
     ///
-    /// The future is ready when the network has taken the packet. The packet may still be lost. An
-    /// implementation does not block for long: if a buffer is full, it drops the packet. The caller
-    /// may drop the future, and the packet with it.
+    /// Completes once the packet is handed to the network, which doesn't guarantee delivery. If a
+    /// buffer is full, implementations drop the packet rather than block for long. Dropping the
+    /// future may drop the packet too.
     ///
     /// # Errors
     /// - [`SendError::TooLarge`] if the packet exceeds the limit for this peer.
@@ -189,11 +187,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Receives one packet into the caller's buffer, and returns its length and source.
     ///
-    /// The buffer is only used during the call. So many nodes can share one, for example in a
-    /// thread-local. It needs at least 65,536 bytes: a packet that does not fit is dropped.
+    /// The buffer should hold at least 65,536 bytes, because packets that don't fit are dropped. It
+    /// is only used during the call, so many nodes can share one, for example in a thread-local.
     ///
     /// # Errors
-    /// - [`RecvError::Closed`] after [`close`](Self::close), at every call.
+    /// - [`RecvError::Closed`] on every call after [`close`](Self::close).
     /// - [`RecvError::Io`] for temporary errors.
     fn poll_recv_packet(
         &self,
@@ -201,14 +199,13 @@ pub trait Transport: Send + Sync + 'static {
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>>;
 
-    /// Returns the size in bytes of the largest packet that can be sent to this peer now. It may
-    /// change over time.
+    /// Returns the current packet size limit for this peer, in bytes. It may change over time.
     fn max_packet_bytes(&self, to: &Destination) -> usize;
 
     /// Opens a stream to a peer within `timeout`.
     ///
     /// # Errors
-    /// - [`OpenError::Timeout`] if it took longer.
+    /// - [`OpenError::Timeout`] if the timeout expires.
     /// - [`OpenError::Io`] if the peer or the operating system refused the stream.
     /// - [`OpenError::Closed`] after [`close`](Self::close).
     fn open_stream(
@@ -217,88 +214,86 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<Self::Stream, OpenError>> + Send;
 
-    /// Waits for a stream from a peer.
+    /// Waits for the next inbound stream.
     ///
     /// # Errors
-    /// - [`RecvError::Closed`] after [`close`](Self::close), at every call.
+    /// - [`RecvError::Closed`] on every call after [`close`](Self::close).
     /// - [`RecvError::Io`] for temporary errors.
     fn accept_stream(
         &self,
     ) -> impl Future<Output = Result<(Self::Stream, Source), RecvError>> + Send;
 
-    /// Closes the transport, as the [contract](Self#contract) says.
+    /// Closes the transport and frees its ports; see the [contract](Self#contract).
     fn close(&self) -> impl Future<Output = ()> + Send;
 
     // ---- changes of the address
 
-    /// Checks whether the address of this node has changed, and returns the current one.
+    /// Checks whether this node's address has changed, and returns the current one.
     ///
-    /// [`advertise_addr`](Self::advertise_addr) returns the same address from then on. A node calls
-    /// this method every 30 s, before it joins, and after
-    /// [`interfaces_changed`](Self::interfaces_changed). The default keeps the address.
+    /// Later calls to [`advertise_addr`](Self::advertise_addr) return the same address. The node
+    /// calls this every 30 s, before joining, and after
+    /// [`interfaces_changed`](Self::interfaces_changed). By default, the address never changes.
     ///
     /// # Errors
-    /// Fails if this node cannot be reached at its address any more, and has no other one.
+    /// Fails if the node's address is no longer reachable and there is no alternative.
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.advertise_addr())
     }
 
-    /// Reports whether members reach this node at its address. It is `None` if the node has no
-    /// members.
+    /// Tells the transport whether other members can reach its address (`None` if there aren't
+    /// any).
     ///
-    /// A node calls this method before each [`renew_advertise_addr`](Self::renew_advertise_addr). A
-    /// transport with several addresses should keep one that members reach. The default does
-    /// nothing.
+    /// The node calls this before each [`renew_advertise_addr`](Self::renew_advertise_addr), so
+    /// that a transport with several addresses can keep one that works. Does nothing by default.
     fn set_reached(&self, is_reached: Option<bool>) {
         let _ = is_reached;
     }
 
-    /// Waits until the addresses of this machine change. The default never returns.
+    /// Waits until this machine's addresses change. Never completes by default.
     fn interfaces_changed(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
     // ---- sizes of packets
 
-    /// Returns a size in bytes that [`max_packet_bytes`](Self::max_packet_bytes) is never below,
-    /// for any peer.
+    /// Returns a constant lower bound on [`max_packet_bytes`](Self::max_packet_bytes) across all
+    /// peers.
     ///
-    /// Packets for all members must fit this size. It is constant. The default is the limit for
-    /// packets to this node itself, which suits transports with one limit for all peers.
+    /// Packets meant for every member must fit in this many bytes. Defaults to the limit for this
+    /// node's own address, which suits transports with a single limit for all peers.
     fn assured_packet_bytes(&self) -> usize {
         self.max_packet_bytes(&self.advertise_addr().into())
     }
 
-    /// Returns the size in bytes up to which packets reach every peer. Larger packets may be lost
-    /// without an error.
+    /// Returns the largest packet size, in bytes, that is safe on every path.
     ///
-    /// A node sends larger packets only for messages that need them, and checks whether they
-    /// arrive. The default is `None`: the transport itself makes sure that all packets up to the
-    /// limit can arrive.
+    /// Larger packets may be silently lost, so the node sends them only when a message needs it,
+    /// and checks that they arrive. Defaults to `None`, meaning that the transport itself ensures
+    /// that packets up to its limit can get through.
     fn safe_packet_bytes(&self) -> Option<usize> {
         None
     }
 
     // ---- crash detection
 
-    /// Returns whether this transport shows that a peer's process has exited. Nodes use this to
-    /// detect crashes at once.
+    /// Returns whether the transport can tell that a peer's process has exited, which lets nodes
+    /// detect crashes immediately.
     ///
-    /// Then the operating system closes the [idle streams](Self::make_idle) of a process that ends,
-    /// and [`check_process`](Self::check_process) is refused. The default is `false`: probes find
-    /// the crashes. A transport over TCP returns [`ip::TCP_SHOWS_CRASHES`], which is `false` on
-    /// Windows.
+    /// Return `true` if, when a process exits, the operating system closes its [idle
+    /// streams](Self::make_idle) and refuses [`check_process`](Self::check_process). Defaults to
+    /// `false`, which leaves crash detection to probes. TCP-based transports return
+    /// [`ip::TCP_SHOWS_CRASHES`], which is `false` on Windows.
     fn shows_crashes(&self) -> bool {
         false
     }
 
-    /// Turns a stream into an idle stream, which stays open for a long time and shows the end of
-    /// the peer's process.
+    /// Converts a stream into a long-lived *idle stream*, which closes when the peer's process
+    /// exits.
     ///
-    /// Both sides call this at the same point of their exchange. The dialling side passes the
-    /// receiver as `to`, the accepting side passes `None`. An idle stream has no time limits, and
-    /// does not count towards a limit for the number of streams. Nodes call this only if
-    /// [`shows_crashes`](Self::shows_crashes) returns `true`.
+    /// Idle streams never time out and don't count towards stream limits. Both sides call this at
+    /// the same point in their exchange: the dialling side passes its peer as `to`, and the
+    /// accepting side passes `None`. It is only called if [`shows_crashes`](Self::shows_crashes)
+    /// returns `true`.
     ///
     /// The default returns the stream unchanged.
     ///
@@ -313,14 +308,14 @@ pub trait Transport: Send + Sync + 'static {
         std::future::ready(Ok(Box::new(stream) as IdleStream))
     }
 
-    /// Checks within `timeout` whether a process listens at the peer's address.
+    /// Checks, within `timeout`, whether a process is listening at the peer's address.
     ///
     /// The default opens a stream.
     ///
     /// # Errors
-    /// The same as for [`open_stream`](Self::open_stream). [`OpenError::Io`] with
+    /// Fails like [`open_stream`](Self::open_stream). An [`OpenError::Io`] of kind
     /// [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) means that the peer's operating
-    /// system has no such process.
+    /// system reported that nothing is listening.
     fn check_process(
         &self,
         to: &Destination,
@@ -331,31 +326,30 @@ pub trait Transport: Send + Sync + 'static {
 
     // ---- connections
 
-    /// Returns whether the first packet to a peer costs a connection, as it does over QUIC.
+    /// Returns whether sending a packet to a new peer requires a connection, as with QUIC.
     ///
-    /// Then a node sends most packets to a few peers. All nodes choose these peers alike, so that
-    /// both ends use a connection. The default is `false`: a packet to a new peer costs no more
-    /// than any other, as over UDP.
+    /// If so, the node sends most of its packets to a few peers, chosen the same way on every node
+    /// so that both ends use each connection. Defaults to `false`, which suits UDP, where a new
+    /// peer costs nothing extra.
     fn needs_connections(&self) -> bool {
         false
     }
 
-    /// Reports that the node has accepted the packet that
-    /// [`poll_recv_packet`](Self::poll_recv_packet) returned last.
+    /// Tells the transport that the node accepted the latest packet from
+    /// [`poll_recv_packet`](Self::poll_recv_packet).
     ///
-    /// The packet had the cluster's label and key, if any, and was no replay. So a transport
-    /// without certificates can trust the connection that carried the packet. The default does
-    /// nothing.
+    /// The packet had the cluster's label and key, if any, and wasn't a replay, so a transport
+    /// without certificates can trust the connection it arrived on. Does nothing by default.
     fn confirm_packet(&self, source: &Source) {
         let _ = source;
     }
 
-    /// Reports that the node no longer needs its present connections, except those to these
-    /// addresses.
+    /// Tells the transport that the node no longer needs its current connections, apart from those
+    /// to `except`.
     ///
-    /// A node calls this once after its join, if it [needs connections](Self::needs_connections)
-    /// and the cluster is large. The transport may close the connections that are unused. The
-    /// default does nothing.
+    /// The transport may close any that are unused. The node calls this once after joining a large
+    /// cluster, if the transport [needs connections](Self::needs_connections). Does nothing by
+    /// default.
     fn release_connections(&self, except: &[SocketAddr]) {
         let _ = except;
     }
@@ -366,8 +360,7 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether a new stream costs more than a message on an open one, as it does over TCP
-    /// and QUIC.
+    /// Returns whether opening a stream costs more than reusing one, as with TCP and QUIC.
     ///
     /// The default is `false`.
     #[deprecated(
@@ -381,54 +374,52 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns whether the transport itself encrypts everything that it sends.
     ///
-    /// This method is for applications. No node calls it, so the result changes no behaviour.
+    /// This is purely informational: nodes never call it.
     fn is_encrypted(&self) -> bool {
         false
     }
 
-    /// Returns whether the transport authenticates its peers with the node's keys. The default is
+    /// Returns whether the transport authenticates peers with the cluster keys. Defaults to
     /// `false`.
     ///
-    /// Then a node starts only with keys, always rejects plaintext, and calls
+    /// If so, the node refuses to start without keys, always rejects plaintext, and calls
     /// [`set_cluster_keys`](Self::set_cluster_keys).
     fn needs_cluster_keys(&self) -> bool {
         false
     }
 
-    /// Receives the node's keys once, at its start, if the transport
-    /// [needs them](Self::needs_cluster_keys).
+    /// Gives the transport the node's keys. Called once at startup, if it [needs
+    /// them](Self::needs_cluster_keys).
     fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
         let _ = keys;
     }
 
     /// Returns this node's authenticated name, if any.
     ///
-    /// Peers see it as [`Source::authenticated_name`]. They reject messages of a node that uses
-    /// another name.
+    /// Peers see it as [`Source::authenticated_name`], and reject the node's messages if it uses a
+    /// different name.
     fn own_name(&self) -> Option<EcoString> {
         None
     }
 
-    /// Returns the state of this node's certificates, if it has any. The node calls this for each
-    /// update of its metrics.
+    /// Returns the status of this node's certificates, if any. Called on every metrics update.
     fn certificate_status(&self) -> Option<CertificateStatus> {
         None
     }
 
     // ---- metrics
 
-    /// Sets the labels of the metrics that the transport itself writes, if it writes any.
+    /// Sets the labels for the transport's own metrics, if it has any.
     ///
-    /// A node calls this once, when it starts. So each node of a process has its own series.
+    /// The node calls this once at startup, so that nodes sharing a process get separate series.
     fn set_metrics_labels(&self, labels: &[(String, String)]) {
         let _ = labels;
     }
 
-    /// Writes the transport's own metrics to the current recorder of the crate `metrics`. The
-    /// default writes none.
+    /// Writes the transport's own metrics to the current `metrics` recorder. Does nothing by
+    /// default.
     ///
-    /// A node calls this with its own recorder as the current one, each time it updates its
-    /// counters.
+    /// The node calls this whenever it updates its counters, with its own recorder installed.
     fn write_metrics(&self) {}
 
     // ---- simulation
@@ -436,8 +427,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the simulated process of a transport on a
     /// [`MemoryNetwork`](crate::memory::MemoryNetwork).
     ///
-    /// A node takes the seed of its random choices from the process, and pauses while the process
-    /// is frozen. The default is `None`: the node uses the system's random numbers.
+    /// The node seeds its random number generator from the process, and pauses while the process is
+    /// frozen. Defaults to `None`, in which case the node uses system randomness.
     fn memory_process(&self) -> Option<memory::MemoryProcess> {
         None
     }

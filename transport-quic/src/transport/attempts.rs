@@ -1,4 +1,4 @@
-//! The handshakes that one dial starts until its peer answers.
+//! Retries a dial's handshake until the peer responds, without flooding lost hosts.
 //!
 //! QUIC pads each datagram of an unanswered handshake to 1,200 bytes, and sends ten of them in 5 s.
 //! A node keeps checking lost members and seeds, so those datagrams would far exceed its other
@@ -20,11 +20,10 @@ use crate::endpoint::{Certificates, transport_config};
 use crate::error::DialError;
 use crate::pool::Dialling;
 
-/// The time after which a further handshake starts, if the first one has no answer. Each restart
-/// doubles the time.
+/// How long to wait for a response before starting another handshake. Doubles on each restart.
 ///
-/// QUIC repeats its first packet at ever longer intervals. So a peer that starts late would be
-/// reached only after a long delay.
+/// QUIC retransmits its first packet at growing intervals, so it would otherwise be slow to reach a
+/// peer that starts late.
 const RESTART_AFTER: Duration = Duration::from_millis(1500);
 /// The age, in initial round trips, at which QUIC repeats a first packet for the first time.
 const REPEAT_ROUND_TRIPS: u32 = 3;
@@ -113,7 +112,7 @@ impl Attempts<'_> {
         self.dialling.further_packet.notified().await;
     }
 
-    /// Starts the handshakes that streams to a lost host need beside the first one.
+    /// Starts the additional handshakes that streams to a lost host need.
     async fn for_streams(&self) -> Answered {
         let mut callers = self.dialling.urgent.subscribe();
         if *callers.borrow() {

@@ -29,12 +29,11 @@ const HISTOGRAMS: [Description; 3] = [
 ];
 
 impl QuicTransport {
-    /// Writes the transport's metrics to the current recorder of the `metrics` facade.
+    /// Writes the transport's metrics to the current `metrics` recorder.
     ///
-    /// A node writes them by itself, so most programs need no call. From the first call on, the
-    /// node leaves the writing to the caller. The method needs the cargo feature `metrics`, for
-    /// programs with `metrics` 0.24. With the feature `metrics-0-25`, it also writes to the
-    /// recorder of `metrics` 0.25.
+    /// Most programs don't need this, because the node writes them automatically. Once you call it,
+    /// the node stops doing so and leaves it to you. Requires the `metrics` feature, which targets
+    /// `metrics` 0.24; with `metrics-0-25`, it also writes to the 0.25 recorder.
     ///
     /// | name | kind | value |
     /// |---|---|---|
@@ -46,12 +45,11 @@ impl QuicTransport {
     /// | `memberlist.quic.mtu` | histogram | largest UDP payload in bytes that its path carries |
     /// | `memberlist.quic.loss` | histogram | share of its QUIC packets that were lost so far, 0 to 1 |
     ///
-    /// All series have the labels of the node that uses this transport. If the node has none, they
-    /// have the label `node` with its name. Install the recorder before the first call, since
-    /// values that were written before are not repeated.
+    /// Every series carries the node's labels or, if it has none, a `node` label with its name.
+    /// Install the recorder before the first call, because earlier values aren't written again.
     ///
-    /// Peers are not labels, so that the number of series stays bounded.
-    /// [`connections`](Self::connections) has the values of each peer.
+    /// To keep cardinality bounded, there are no per-peer labels. Use
+    /// [`connections`](Self::connections) for per-peer values.
     pub fn record_metrics(&self) {
         self.series.set_manual();
         self.record();
@@ -64,7 +62,7 @@ impl QuicTransport {
 
     /// Describes the metrics and their units to the current recorder.
     ///
-    /// The first call of [`record_metrics`](Self::record_metrics) does that too.
+    /// The first call to [`record_metrics`](Self::record_metrics) does this for you.
     pub fn describe_metrics(&self) {
         self.series.describe_catalogue();
     }

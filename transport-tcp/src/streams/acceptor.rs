@@ -1,4 +1,4 @@
-//! The hand-over of streams that the application has accepted.
+//! Hands streams accepted by the application over to the transport.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -13,7 +13,7 @@ use crate::stream::Link;
 #[derive(Clone, Debug)]
 pub struct Acceptor(pub(super) Weak<Shared>);
 
-/// The reason why [`Acceptor::hand_over`] has rejected and dropped a stream.
+/// An error from [`Acceptor::hand_over`]. The stream has been dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandOverError {
@@ -27,7 +27,7 @@ pub enum HandOverError {
          if it is a proxy, omit the address"
     )]
     TooManyHandshakes {
-        /// The address from which the stream came.
+        /// The stream's remote address.
         remote: SocketAddr,
     },
     /// The stream has no verified name, although [`own_name`](super::StreamConfig::own_name) is
@@ -39,17 +39,17 @@ pub enum HandOverError {
 }
 
 impl Acceptor {
-    /// Passes a stream that a peer's dial function has opened. The call never waits, and any thread
-    /// may make it.
+    /// Hands the transport a stream opened by a peer's dial function.
     ///
-    /// The transport reads the peer's first bytes in a task of its own. If they are invalid or
-    /// late, or if the stream exceeds a limit of [`StreamConfig`](super::StreamConfig), the
-    /// transport closes the stream and counts that in its [`stats`](super::StreamTransport::stats).
-    /// So streams never queue without a limit.
+    /// This never blocks, and can be called from any thread.
+    ///
+    /// A background task reads the peer's first bytes. If they are invalid or late, or the stream
+    /// exceeds a [`StreamConfig`](super::StreamConfig) limit, the stream is closed and counted in
+    /// [`stats`](super::StreamTransport::stats), so streams can't pile up without bound.
     ///
     /// # Errors
-    /// Returns [`HandOverError`] if the stream is rejected at once. Only `Closed` is a reason to
-    /// stop accepting.
+    /// Returns [`HandOverError`] if the stream is rejected immediately. Keep accepting unless the
+    /// error is `Closed`.
     pub fn hand_over(&self, connection: impl Into<Connection>) -> Result<(), HandOverError> {
         let Connection { stream, remote, name } = connection.into();
         let shared = self.shared().ok_or(HandOverError::Closed)?;
@@ -71,7 +71,8 @@ impl Acceptor {
         self.shared().is_none()
     }
 
-    /// Waits until the transport is closed or dropped. An accept loop can then free its listener.
+    /// Waits until the transport is closed or dropped, so an accept loop knows when to stop
+    /// listening.
     pub async fn closed(&self) {
         if let Some(shared) = self.shared() {
             shared.until_closed().await;

@@ -1,4 +1,4 @@
-//! The settings of a transport over the application's streams.
+//! Configuration for a transport over application-provided streams.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,44 +11,41 @@ use crate::TcpConfig;
 /// Defines the settings. The arguments are the limits of the pool, which [`TcpConfig`] documents.
 macro_rules! stream_config {
     ($($limit:ident: $type:ty,)*) => {
-        /// The settings of a [`StreamTransport`](super::StreamTransport). [`StreamConfig::new`]
-        /// creates them with defaults.
+        /// Configuration for a [`StreamTransport`](super::StreamTransport). Start from the defaults
+        /// with [`StreamConfig::new`].
         #[derive(Clone, Debug)]
         #[non_exhaustive]
         pub struct StreamConfig {
-            /// The address with which the dial functions of other nodes reach this node. It never
-            /// changes.
+            /// The fixed address that other nodes pass to their dial function to reach this one.
             ///
-            /// It must belong to this node alone, so the address of a load balancer does not work.
-            /// It need not exist in a network, if the dial functions map it to a host name or a
-            /// path.
+            /// It must be unique to this node, so a load balancer's address won't work. It doesn't
+            /// have to be routable if your dial function maps it to a host name or path.
             pub advertise_addr: SocketAddr,
 
-            /// The name that peers verify for this node. Default `None`: verified names are
-            /// optional.
+            /// The name that peers verify for this node. Defaults to `None`, which makes verified
+            /// names optional.
             ///
-            /// If it is set, the node starts only with this name, and every dialled or accepted
-            /// stream needs a [verified name](super::Connection::with_verified_name).
+            /// If set, the node refuses to start under any other name, and every dialled or
+            /// accepted stream needs a [verified name](super::Connection::with_verified_name).
             pub own_name: Option<EcoString>,
 
-            /// Whether the application encrypts all streams. Default `false`.
+            /// Whether the application encrypts all streams. Defaults to `false`.
             ///
-            /// The transport only reports this value. The node's own encryption does not depend on
-            /// it.
+            /// This is purely informational, and doesn't affect the node's own encryption.
             pub is_encrypted: bool,
 
-            /// Whether closed streams and refused dials prove that a process has exited. Default
-            /// `false`: probes find crashes.
+            /// Whether closed streams and refused dials prove that a process has exited.
             ///
-            /// Set it only if each stream is a direct connection to the peer's process, and the
-            /// dial function fails with
-            /// [`ConnectionRefused`](std::io::ErrorKind::ConnectionRefused) only if the peer's
-            /// kernel refuses it. A proxy or a tunnel that restarts looks like a crash, and members
-            /// would declare a live node dead.
+            /// Defaults to `false`, which leaves crash detection to probes.
+            ///
+            /// Enable this only if every stream connects directly to the peer's process, and the
+            /// dial function returns [`ConnectionRefused`](std::io::ErrorKind::ConnectionRefused)
+            /// only when the peer's kernel refuses. Otherwise a proxy or tunnel restart looks like
+            /// a crash, and members declare a live node dead.
             pub shows_crashes: bool,
 
-            /// The simulated process from which the node takes its seed, so that a test repeats
-            /// exactly. Default `None`.
+            /// The simulated process that seeds the node, for reproducible tests. Defaults to
+            /// `None`.
             ///
             /// Set it only in a simulation, because the node's random choices become predictable.
             pub memory_process: Option<MemoryProcess>,
@@ -60,7 +57,7 @@ macro_rules! stream_config {
         }
 
         impl StreamConfig {
-            /// Creates the default settings.
+            /// Creates the default config.
             pub fn new(advertise_addr: SocketAddr) -> Self {
                 let defaults = TcpConfig::new(advertise_addr);
                 Self {

@@ -1,4 +1,4 @@
-//! A stream of the application, and the facts about its peer.
+//! An application-provided stream, and what is known about its peer.
 
 use std::fmt;
 use std::io;
@@ -10,10 +10,10 @@ use std::task::{Context, Poll};
 use memberlist_transport::{EcoString, canonical_addr};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-/// A stream that the application has dialled or accepted, with optional facts about its peer.
+/// A stream dialled or accepted by the application, with optional peer details.
 ///
-/// Any stream converts into it. The stream must be reliable and ordered, and `shutdown` must close
-/// only its writing direction. It may buffer writes until a flush.
+/// Any stream converts into this type. It must be reliable and ordered, and `shutdown` must close
+/// only its write half. It may buffer writes until flushed.
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) stream: SuppliedStream,
@@ -29,11 +29,10 @@ impl<S: AsyncRead + AsyncWrite + Send + 'static> From<S> for Connection {
 }
 
 impl Connection {
-    /// Sets the address from which an accepted stream comes. A dialled stream needs none.
+    /// Sets an accepted stream's remote address. Dialled streams don't need one.
     ///
-    /// The transport uses it for its log, and for the limits of each IP address. It never
-    /// identifies the peer. Omit the address of a proxy, because all peers would share the limits
-    /// of that address.
+    /// The address is used for logging and per-IP limits, never to identify the peer. Don't pass a
+    /// proxy's address, or all peers will share its limits.
     #[must_use]
     pub fn with_remote_addr(self, addr: SocketAddr) -> Self {
         Self { remote: Some(canonical_addr(addr)), ..self }

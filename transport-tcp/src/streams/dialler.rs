@@ -1,4 +1,4 @@
-//! The dial function of the application.
+//! The application's dial function.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,7 +1,7 @@
-//! Gives a stream of the application the interface of a non-blocking socket.
+//! Makes an application-provided stream behave like a non-blocking socket.
 //!
-//! A stream keeps only the waker of its last poll, and many tasks send packets. So all polls use
-//! one waker, which wakes the task of the connection.
+//! Many tasks send packets, but a stream only remembers the last waker that polled it. All polls
+//! therefore share one waker, which wakes the connection's task.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};

@@ -22,25 +22,24 @@ use crate::{BindError, TcpStats, TcpStream};
 
 /// Carries packets and streams over streams that the application dials and accepts.
 ///
-/// It has the connection pool of [`TcpTransport`](crate::TcpTransport), and sends the same bytes.
-/// So the packets between two nodes share one lasting stream, and each stream of the node needs a
-/// dial. It also writes the same metrics, `memberlist.tcp.*`.
+/// It uses the same connection pool, wire format and metrics (`memberlist.tcp.*`) as
+/// [`TcpTransport`](crate::TcpTransport). Packets between two nodes share one long-lived stream,
+/// while every stream that the node opens needs its own dial.
 ///
-/// The transport owns no listener. [`close`](Transport::close) waits up to 1 s for unsent packets,
-/// ends the streams that carry packets, and rejects further streams. The application's port stays
-/// open.
+/// [`close`](Transport::close) waits up to 1 s for unsent packets, closes the packet streams, and
+/// rejects new streams. Your port stays open, because the transport doesn't own the listener.
 pub struct StreamTransport {
     endpoint: Endpoint,
     config: StreamConfig,
 }
 
 impl StreamTransport {
-    /// Creates the transport. The caller must be within a tokio runtime that has time enabled.
+    /// Creates the transport. Must be called within a tokio runtime with time enabled.
     ///
     /// `dial` opens a stream to a peer, whose application passes the other end to its [`Acceptor`].
-    /// It returns any stream, or a [`Connection`] with a verified name. It must work with the
-    /// address alone, because the destination often has no name. The transport limits the time of a
-    /// dial by dropping its future, and backs off after errors.
+    /// It can return any stream, or a [`Connection`] with a verified name, and must work from the
+    /// address alone because the destination's name is often unknown. The transport drops the
+    /// future if a dial times out, and backs off after errors.
     ///
     /// # Errors
     /// Returns [`BindError`] if the configuration is invalid, or there is no runtime.
@@ -64,12 +63,12 @@ impl StreamTransport {
         Ok(Self { endpoint: Endpoint::new(pool_config, network, runtime), config })
     }
 
-    /// Returns the handle that takes the streams which the application accepts.
+    /// Returns a handle for passing accepted streams to the transport.
     pub fn acceptor(&self) -> Acceptor {
         Acceptor(Arc::downgrade(&self.endpoint.shared))
     }
 
-    /// Returns the counts since the transport was created.
+    /// Returns a snapshot of the counters, accumulated since creation.
     pub fn stats(&self) -> TcpStats {
         self.endpoint.shared.counters.snapshot()
     }

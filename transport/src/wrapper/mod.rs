@@ -113,7 +113,7 @@ pub trait Wrapper<T: Transport>: Send + Sync + 'static {
         inner.open_stream(to, timeout)
     }
 
-    /// Waits for a stream from a peer.
+    /// Waits for the next inbound stream.
     fn accept_stream(
         &self,
         inner: &T,
