@@ -1,4 +1,4 @@
-//! Errors of the handle, one type for each operation.
+//! Errors returned by the handle, one type per operation.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,22 +13,22 @@ use crate::seeds::address::AddressError;
 #[error("this node was shut down; start a new one")]
 pub struct Closed;
 
-/// The reason why a node could not be started.
+/// An error starting a node.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// [`Config::name`](crate::Config::name) cannot be used.
+    /// [`Config::name`](crate::Config::name) is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The settings, the meta or the address of the transport cannot be used.
+    /// The config, the metadata or the transport's address is invalid.
     #[error(transparent)]
     Protocol(#[from] memberlist_protocol::StartError),
-    /// This node's announcement may not fit into one packet. The node could then not refute a false
-    /// report of its death.
+    /// This node's announcement might not fit in a packet, which would leave it unable to refute a
+    /// false report of its death.
     ///
-    /// An announcement holds the meta, the name and up to 128 bytes of other fields. The packet
-    /// also needs room for the label and the encryption. If the node has keys, this room is needed
-    /// even while encryption is off.
+    /// An announcement holds the metadata, the name and up to 128 bytes of other fields. The packet
+    /// must also fit the label and, if the node has keys, the encryption overhead, even while
+    /// encryption is off.
     #[error(
         "this node's announcement can have {} bytes, more than a packet with {max_packet_bytes} bytes holds \
          (`protocol.max_packet_bytes`, or the transport's limit). It consists of {max_meta_bytes} bytes of meta \
@@ -37,9 +37,9 @@ pub enum StartError {
         max_meta_bytes.saturating_add(name + rest + label + sealing)
     )]
     Announcement {
-        /// The limit of a packet, in bytes.
+        /// The maximum packet size, in bytes.
         max_packet_bytes: usize,
-        /// The longest meta, in bytes.
+        /// The maximum metadata size, in bytes.
         max_meta_bytes: usize,
         /// The length of the name, in bytes.
         name: usize,
@@ -47,13 +47,13 @@ pub enum StartError {
         rest: usize,
         /// The label with its header, in bytes.
         label: usize,
-        /// The bytes that encryption adds to a packet. 0 without keys.
+        /// The encryption overhead per packet in bytes, or 0 without keys.
         sealing: usize,
     },
-    /// Two settings contradict each other: no two nodes with them could communicate.
+    /// Two settings conflict in a way that would stop nodes from communicating.
     #[error("{0}")]
     Contradiction(&'static str),
-    /// The settings rotate the key on a schedule, but this node cannot write its keyring file.
+    /// Scheduled key rotation is enabled, but the keyring file isn't writable.
     #[error(
         "a rotation on a schedule must write the keyring file {}, which failed: {error}; make the file and its directory \
          writable, or use it as the file of the join key instead",
@@ -62,7 +62,7 @@ pub enum StartError {
     ReadOnlyKeyring {
         /// The keyring file.
         path: std::path::PathBuf,
-        /// The error of the operating system.
+        /// The underlying OS error.
         #[source]
         error: std::io::Error,
     },
@@ -77,8 +77,7 @@ pub enum StartError {
         /// The size that a node needs, in bytes.
         least: usize,
     },
-    /// The transport's certificate has another name than this node. Peers accept a node only under
-    /// the name in its certificate.
+    /// This node's name doesn't match the transport's certificate, so peers would reject it.
     #[error(
         "this node's name is {name}, but its certificate names {certified}; only a certificate's first DNS name counts"
     )]
@@ -99,20 +98,20 @@ pub enum StartError {
     #[error(transparent)]
     Bind(#[from] memberlist_transport_net::BindError),
     /// The address for [`Memberlist::bind`](crate::Memberlist::bind) is invalid, or its host name
-    /// has no address.
+    /// doesn't resolve.
     #[error("this node cannot be bound to the given address: {0}")]
     BindAddress(std::io::Error),
-    /// The system's source of random numbers failed.
+    /// The system's random number generator failed.
     #[error("the system returned no random numbers: {0}")]
     Randomness(String),
 }
 
-/// The reason why [`wait_for_members`](crate::Memberlist::wait_for_members) or
-/// [`wait_until_settled`](crate::Memberlist::wait_until_settled) failed.
+/// An error returned by [`wait_for_members`](crate::Memberlist::wait_for_members) or
+/// [`wait_until_settled`](crate::Memberlist::wait_until_settled).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// There were too few members all the time.
+    /// The wait timed out before enough members were live.
     #[error("{found} members after {waited:?}, but {wanted} were expected")]
     TooFew {
         /// The number of live members at the end, including this node.
@@ -135,14 +134,14 @@ pub enum WaitError {
     },
 }
 
-/// The reason why a join failed.
+/// An error joining a cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
     /// The list of seeds is empty.
     #[error("the list of seeds is empty; a join needs the address of at least one running member")]
     NoSeeds,
-    /// No seed could be joined. Each result has its reason.
+    /// Every seed failed. The results say why.
     #[error("no seed could be joined: {}", describe(.0))]
     NoneReached(Vec<SeedResult>),
     /// The node was shut down.
@@ -164,7 +163,7 @@ impl JoinError {
     }
 }
 
-/// The result of one seed. Its [`Display`](fmt::Display) lists the errors, with advice.
+/// The outcome of joining one seed. Its [`Display`](fmt::Display) output lists errors and advice.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SeedResult {
@@ -353,10 +352,10 @@ pub enum SendError {
     /// The message is too large for a packet, broadcasts are disabled, or this node has left.
     #[error(transparent)]
     Broadcast(#[from] BroadcastError),
-    /// No node can have the address: its port is 0, or its IP address is unspecified.
+    /// The destination has port 0 or an unspecified IP address.
     #[error("no node can have the address {0}")]
     NoAddress(SocketAddr),
-    /// The message is longer than a reliable message may be.
+    /// The message exceeds the size limit for reliable messages.
     ///
     /// An oversized `send` or `broadcast` fails with [`Broadcast`](Self::Broadcast) instead.
     #[error("the message has {len} bytes; a reliable message has at most {limit}")]

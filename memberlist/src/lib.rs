@@ -1,18 +1,14 @@
-//! Cluster membership and failure detection: who is alive?
+//! Gossip-based cluster membership and failure detection.
 //!
-//! Nodes gossip over a [`Transport`], without a central server. The protocol is SWIM with the
-//! Lifeguard extensions, as in HashiCorp's Go `memberlist`. Every member learns which members join,
-//! leave and fail, and receives the broadcasts of the application.
+//! Every member learns which members join, leave and fail, without a central server. The protocol
+//! is SWIM with the Lifeguard extensions, as in HashiCorp's Go `memberlist`.
 //!
-//! Most programs need seven methods. [`bind`](Memberlist::bind) or [`start`](Memberlist::start)
-//! starts a node, and [`join`](Memberlist::join) connects it to a cluster.
-//! [`members`](Memberlist::members) lists the live members, and
-//! [`subscribe`](Memberlist::subscribe) reports each change. [`leave`](Memberlist::leave) and then
-//! [`shutdown`](Memberlist::shutdown) stop the node.
+//! # Getting started
 //!
-//! One generic [`Memberlist<T>`](Memberlist) runs over UDP and TCP, over TCP alone, or over QUIC.
-//! Three layers wrap its traffic: LZ4 compression, AES-GCM encryption with keys that rotate in a
-//! running cluster, and a [label](Config::label) that keeps clusters apart.
+//! Start a node with [`bind`](Memberlist::bind) or [`start`](Memberlist::start), and connect it to
+//! a cluster with [`join`](Memberlist::join). [`members`](Memberlist::members) lists the live
+//! members, and [`subscribe`](Memberlist::subscribe) reports each change. To stop the node, call
+//! [`leave`](Memberlist::leave) and then [`shutdown`](Memberlist::shutdown).
 //!
 //! ```
 //! use memberlist::{Config, Memberlist};
@@ -31,10 +27,47 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The manual is [`guide`]. Its page [two hosts](guide::two_hosts) has a complete program with
-//! seeds, a key and a leave at SIGTERM. The names of the reference, by topic:
+//! # An encrypted cluster over QUIC
 //!
-//! | topic | start with | further names | errors |
+//! [`Memberlist<T>`](Memberlist) runs over any [`Transport`], such as UDP and TCP, TCP alone, or
+//! QUIC. It supports LZ4 compression, AES-GCM encryption with online key rotation, and a
+//! [label](Config::label) that keeps clusters apart. This example needs the `quic` feature:
+//!
+//! ```
+//! # #[cfg(all(feature = "quic", feature = "encryption"))]
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use memberlist::quic::QuicTransport;
+//! use memberlist::security::{KeySize, SecretKey};
+//! use memberlist::{Config, Encryption, Memberlist};
+//!
+//! // In production, load the key with `Encryption::from_join_key_file`.
+//! let key = SecretKey::generate(KeySize::Bits256)?;
+//! let config = |name: &str| {
+//!     let mut config = Config::wan(name);
+//!     config.encryption = Some(Encryption::from_join_key(key.clone()));
+//!     config
+//! };
+//!
+//! let addr = "127.0.0.1:0".parse()?;
+//! let a = Memberlist::start(QuicTransport::bind_addr(addr)?, config("a")).await?;
+//! let b = Memberlist::start(QuicTransport::bind_addr(addr)?, config("b")).await?;
+//!
+//! b.join(a.addr()).await?;
+//! println!("b sees {} members", b.members().len());
+//! # Ok(()) }
+//! # #[cfg(not(all(feature = "quic", feature = "encryption")))]
+//! # fn main() {}
+//! ```
+//!
+//! For a complete program with seeds, a key and a graceful leave on SIGTERM, see
+//! [two hosts](guide::two_hosts) in the [`guide`].
+//!
+//! # API overview
+//!
+//! Member state, sharding, messages and requests are optional services on top of membership.
+//!
+//! | topic | start with | see also | errors |
 //! |---|---|---|---|
 //! | the node | [`Memberlist`] | [`Builder`], [`WeakMemberlist`] | [`StartError`], [`Closed`] |
 //! | settings | [`Config`] | [`SettingsFile`], [`WireFormat`], [`InboundLabel`], [`Dns`] | [`ReconfigureError`] |
@@ -55,16 +88,18 @@
 //! Each transport has a module: [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC,
 //! [`streams`] uses the application's connections, and [`memory`] is for tests.
 //!
+//! # Features and dependencies
+//!
 //! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`,
 //! `metrics` and `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`,
 //! `tcp-aws-lc-rs`, `dev-certs`, `dev-certs-aws-lc-rs`, `dns`, `serde` and `typed` are optional.
 //!
-//! Some public signatures contain types of other crates. If your program names such a type, it must
-//! depend on the same version of that crate:
+//! Some public signatures use types from other crates. To refer to one of these types, depend on
+//! the same version of that crate:
 //!
 //! | crate | public items |
 //! |---|---|
-//! | `tokio` 1, `bytes` 1, `futures-core` 0.3, `serde` 1 | the traits of streams, payloads, `Stream`, settings |
+//! | `tokio` 1, `bytes` 1, `futures-core` 0.3, `serde` 1 | stream traits, payloads, `Stream`, settings |
 //! | `ecow` 0.3, `ipnet` 2 | exported as `EcoString` and `net::IpNet` |
 //! | `metrics` 0.24 or 0.25 | `Metrics::with_recorder`, `with_scope`, the units in `CATALOGUE` |
 //! | `rustls` 0.23 | `TlsConfig::from_rustls`, `from_der`, `TlsError` |
@@ -171,7 +206,7 @@ pub use seeds::{Seeds, address};
 #[doc(inline)]
 pub use memberlist_transport_net as net;
 
-/// QUIC datagrams and streams on one port, with the cluster's key or with certificates.
+/// QUIC datagrams and streams on one port, secured by the cluster key or by certificates.
 ///
 #[cfg(any(feature = "quic", feature = "quic-aws-lc-rs"))]
 #[doc(inline)]

@@ -1,4 +1,4 @@
-//! The settings of a node. Those of the protocol are in [`memberlist_protocol::Config`].
+//! Node configuration. The protocol's own settings are in [`memberlist_protocol::Config`].
 //!
 //! A new setting needs a field in [`Config`] with its default, its limits in [`validate`], and a
 //! row in `serde`, which reads and writes settings files. It also needs a row in the manual's page
@@ -20,9 +20,9 @@ use memberlist_security::{KeyError, Keyring, KeyringFile, KeyringFileError, Secr
 use crate::log::macros::{debug, info, warn};
 use crate::metrics::Meter;
 
-/// The settings of one [`Memberlist`](crate::Memberlist).
+/// Configuration for a [`Memberlist`](crate::Memberlist).
 ///
-/// Start from a preset and change fields.
+/// Start from a preset and override the fields you need.
 ///
 /// ```
 /// let mut config = memberlist::Config::lan("cache-7");
@@ -34,35 +34,34 @@ use crate::metrics::Meter;
 pub struct Config {
     /// This node's name: unique in the cluster, 1 to 255 bytes.
     pub name: String,
-    /// Bytes that this node announces to every member. Default: none.
+    /// Metadata that this node announces to every member. Default: none.
     ///
     /// The limit is [`max_meta_bytes`](memberlist_protocol::Config::max_meta_bytes). That many
     /// bytes must fit into a packet, together with the name, the label and the encryption.
     pub meta: Bytes,
-    /// The settings of the protocol.
+    /// The protocol config.
     pub protocol: memberlist_protocol::Config,
     /// The *seeds*: addresses of members through which this node joins a cluster. Default: none.
     ///
-    /// The node joins them at its start, and again whenever it has no other members. The entries
-    /// have the same form as for [`join`](crate::Memberlist::join). Host names are resolved again
-    /// at each attempt. Without seeds, the node joins a cluster only when `join` is called. See
-    /// also [`seed_check_interval`](Self::seed_check_interval) and
+    /// The node joins its seeds at startup and whenever it finds itself alone, resolving host names
+    /// on each attempt. Entries use the same format as [`join`](crate::Memberlist::join), which you
+    /// must call yourself if the list is empty. See also
+    /// [`seed_check_interval`](Self::seed_check_interval) and
     /// [`set_seeds`](crate::Memberlist::set_seeds).
     pub seeds: Vec<String>,
-    /// The longest backoff between two attempts to join the seeds. Default: 30 s. At least 1 s, at
-    /// most 1 day.
+    /// The maximum backoff between attempts to join the seeds, from 1 s to 1 day. Default: 30 s.
     ///
-    /// The first backoff is 1 s. Each further backoff is twice as long as the one before. The node
-    /// warns at once if a seed rejects it, or if all seeds are malformed. Other failures are normal
-    /// while a new cluster starts. So the node warns at the first failure after 30 s, or after this
-    /// interval if that is shorter.
+    /// The backoff starts at 1 s and doubles with each attempt. The node warns immediately if a
+    /// seed rejects it or all seeds are malformed. Other failures are normal while a cluster is
+    /// starting, so they only trigger a warning after 30 s, or after this interval if it is
+    /// shorter.
     pub seed_retry_interval: Duration,
-    /// The longest time between two checks of the seeds while the node has members. Default: 15 s.
-    /// Zero disables them.
+    /// The maximum interval between seed checks while the node has members. Default: 15 s. Zero
+    /// disables them.
     ///
-    /// A check joins seeds that are no members, which heals a split cluster. About four members of
-    /// a cluster of any size make one in each interval. The first checks after a start come sooner.
-    /// At least 1 s, at most 1 day.
+    /// A seed check heals a split cluster by joining seeds that aren't members. About four members
+    /// run one per interval, regardless of cluster size, and checks are more frequent just after
+    /// startup. The interval must be between 1 s and 1 day.
     ///
     /// Each isolated node checks too. A check joins up to three seeds, and sends nothing if all
     /// seeds are members. The address of a load balancer is never a member's address, so the checks
@@ -72,62 +71,60 @@ pub struct Config {
     /// version of its own advertised address. A member advertises a single address, so its address
     /// in the other version would look like a node that has not joined yet.
     ///
-    /// A seed may be replaced by a process with another name at the same address. If the cluster
-    /// enforces a label, keys or certificates, a check joins that process within a minute.
-    /// Otherwise the process may belong to another cluster. A member that still has a record of the
-    /// former seed then does not join, and logs a warning that names the seed. Go's format cannot
-    /// show the reason for that warning. A seed that has left and still runs stays out in any case.
+    /// If a process with a different name takes over a seed's address, a check joins it within a
+    /// minute, provided that the cluster enforces a label, keys or certificates. Otherwise it might
+    /// belong to another cluster, so a member that remembers the old seed logs a warning about it
+    /// instead of joining (in Go's format, the reason for that warning isn't visible). A seed that
+    /// has left but is still running is never brought back.
     pub seed_check_interval: Duration,
-    /// The settings for resolving the host names of seeds.
+    /// How seed host names are resolved.
     #[cfg(feature = "dns")]
     pub dns: crate::seeds::dns::settings::Dns,
-    /// The port of seeds without a port. Default: 7946, as in Go.
+    /// The port for seeds that don't specify one. Default: 7946, as in Go.
     pub default_port: u16,
-    /// The number of join exchanges that run at the same time. Default: 16.
+    /// The maximum number of concurrent join exchanges. Default: 16.
     ///
-    /// Seeds above this number wait. A higher value puts more load on the seeds.
+    /// Additional seeds are queued. A higher value puts more load on the seeds.
     pub join_concurrency: usize,
-    /// The number of inbound streams that are served at the same time. Default: 256.
+    /// The maximum number of inbound streams served concurrently. Default: 256.
     ///
-    /// Up to twice as many further streams are rejected with a request to retry. The node reads at
-    /// most 72 KiB of a rejected stream, for at most 2 s or a third of `protocol.stream_timeout`,
-    /// whichever is shorter. A stream above both limits waits up to 50 ms for another one to end.
-    /// If none ends, the stream is closed and counted.
+    /// Up to twice as many additional streams are rejected and told to retry. The node reads up to
+    /// 72 KiB from a rejected stream, for at most 2 s or a third of `protocol.stream_timeout`,
+    /// whichever is shorter. Beyond both limits, a stream waits up to 50 ms for a slot before it is
+    /// closed and counted.
     ///
-    /// The streams of reliable messages and requests have a limit of the same size for themselves,
-    /// since they can wait for the application. Each carries many calls of one member. Streams with
-    /// one call, from Go nodes and older releases, have a third such limit. At the limit, the
-    /// oldest stream that has only waiting messages gives its place to a new one.
+    /// The limit applies separately to streams that multiplex a member's reliable messages and
+    /// requests, because these can block on the application, and again to single-call streams from
+    /// Go nodes and older releases. At the limit, a new stream evicts the oldest one that has only
+    /// waiting messages.
     pub max_inbound_streams: usize,
-    /// The bytes of stream messages that are held at the same time, over all streams. Default:
-    /// 64 MiB.
+    /// The maximum number of message bytes buffered across all streams. Default: 64 MiB.
     ///
-    /// The limit applies once to the protocol, and once to the application's messages and requests.
-    /// So an application that does not read its queue cannot stop the protocol. 20 MiB of the
-    /// application's limit is reserved for requests.
+    /// The limit applies separately to protocol traffic and to application messages and requests,
+    /// so an application that stops reading can't stall the protocol. 20 MiB of the application's
+    /// limit is reserved for requests.
     ///
     /// Must be at least the size of the largest message, 40 MiB. A message counts while it is read,
     /// while it waits for the application, and while its members wait to be merged. Each member
     /// counts 200 bytes more than its size on the wire. The first 64 KiB of a stream do not count.
     ///
-    /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The
-    /// node ends a stream that gets no room within `protocol.stream_timeout`. It also ends a stream
-    /// that exceeds the limit for half of `protocol.stream_timeout` while others wait. Both cases
-    /// are counted in [`Drops::streams`](crate::Drops::streams). A reliable message waits for room
-    /// at its sender, and so does a request until its own timeout.
+    /// When the buffer is full, one stream at a time may exceed the limit, in arrival order. A
+    /// stream is closed and counted in [`Drops::streams`](crate::Drops::streams) if it waits
+    /// `protocol.stream_timeout` for space, or stays over the limit for half that time while others
+    /// are waiting. Reliable messages wait for space at the sender, as do requests until they time
+    /// out.
     pub max_buffered_stream_bytes: usize,
-    /// The number of user messages that are queued for the application. Default: 1,024.
+    /// The capacity of the application's incoming message queue. Default: 1,024.
     ///
-    /// If the queue is full, messages from packets are dropped and counted. Messages from streams
-    /// wait, which slows their senders down.
+    /// When the queue is full, messages that arrive in packets are dropped and counted, while
+    /// streams apply backpressure to their senders.
     pub message_capacity: usize,
-    /// The number of events that are queued for one subscriber. Default: 1,024.
+    /// The capacity of each subscriber's event queue. Default: 1,024.
     ///
-    /// If the queue is full, a new snapshot replaces the events. The delegate has a second queue of
-    /// this size for ping results. If the second queue is full, further results are dropped and
-    /// counted.
+    /// On overflow, the queued events are replaced by a new snapshot. The delegate has a separate
+    /// queue of this size for ping results, which drops and counts new results when full.
     pub event_capacity: usize,
-    /// The bytes of application states that are queued for
+    /// The maximum bytes of application state queued for
     /// [`merge_remote_state`](crate::Delegate::merge_remote_state). Default: 40 MiB.
     ///
     /// Must be more than the largest state, 20 MiB. Each state counts 128 bytes more than its size.
@@ -136,28 +133,28 @@ pub struct Config {
     pub max_waiting_state_bytes: usize,
     /// The name of the cluster, at most 255 bytes. Default: none. Go: `Label`.
     ///
-    /// All nodes of a cluster need the same label. Packets and streams of other clusters are
+    /// Every node in a cluster must use the same label. Packets and streams from other clusters are
     /// rejected and counted.
     pub label: String,
     /// Whether this node sends its label. Default: on.
     ///
-    /// Switch this off only during the roll-out of a label: see [`InboundLabel`]. Together with
-    /// [`InboundLabel::Check`] that is an error.
+    /// Turn this off only while rolling out a label, as described in [`InboundLabel`]. It must be
+    /// on with [`InboundLabel::Check`].
     pub label_outgoing: bool,
     /// The labels that this node accepts. Default: [`InboundLabel::Check`].
     pub inbound_label: InboundLabel,
-    /// The keys and the settings of encryption. Default: no encryption.
+    /// Encryption keys and options. Default: no encryption.
     #[cfg(feature = "encryption")]
     pub encryption: Option<Encryption>,
-    /// The recorder and the labels of metrics. Default: the global recorder, without labels.
+    /// The metrics recorder and labels. Default: the global recorder, without labels.
     #[cfg(feature = "metrics")]
     pub metrics: crate::metrics::Metrics,
 }
 
 /// The labels that a node accepts.
 ///
-/// To add a label to a running cluster, take three steps. Finish each step on all nodes before the
-/// next one:
+/// To add a label to a running cluster, complete each of these steps on every node before starting
+/// the next:
 ///
 /// 1. Set the label, with [`Optional`](Self::Optional) and with
 ///    [`label_outgoing`](Config::label_outgoing) off.
@@ -171,18 +168,18 @@ pub enum InboundLabel {
     Check,
     /// The node accepts its own label, or none.
     Optional,
-    /// The node accepts no label, because the transport has already checked and removed it. Go:
-    /// `SkipInboundLabelCheck`.
+    /// The node expects unlabelled data, because the transport has checked and stripped the label.
+    /// Go: `SkipInboundLabelCheck`.
     ///
     /// If the data still has a label, it is rejected as a duplicate.
     Stripped,
 }
 
-/// The keys of a node, and the settings of encryption.
+/// A node's encryption keys and options.
 ///
-/// The switches [`encrypt_outgoing`](Self::encrypt_outgoing) and
-/// [`verify_incoming`](Self::verify_incoming) let a running cluster start to encrypt without
-/// downtime. [The manual](crate::guide::security#introduce-keys) has the steps.
+/// Use [`encrypt_outgoing`](Self::encrypt_outgoing) and [`verify_incoming`](Self::verify_incoming)
+/// to [enable encryption in a running cluster](crate::guide::security#introduce-keys) without
+/// downtime.
 ///
 /// ```
 /// use memberlist::{Config, Encryption};
@@ -197,42 +194,42 @@ pub enum InboundLabel {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Encryption {
-    /// The keys. Clones of a keyring share their keys, so a clone can change them while the node
-    /// runs.
+    /// The keyring. Clones share their keys, so you can keep one to change keys at run time.
     ///
-    /// Create one keyring for each cluster. If a node with another label has used this one first, a
-    /// node with a join key, a schedule and no keyring file starts its own, which no clone reaches.
+    /// Use one keyring per cluster. If it was first used under a different label, a node with a
+    /// join key, a rotation schedule and no keyring file creates a private keyring that clones
+    /// can't change.
     pub keyring: Keyring,
-    /// Whether this node encrypts what it sends. Default: on. Go: `GossipVerifyOutgoing`.
+    /// Whether this node encrypts outgoing messages. Default: on. Go: `GossipVerifyOutgoing`.
     ///
-    /// If this is off while `verify_incoming` is on, nodes reject each other's messages. The node
-    /// logs a warning about that when it starts. A change does not affect open streams.
+    /// Turning this off while `verify_incoming` is on makes nodes reject each other's messages, and
+    /// logs a warning at startup. Changes don't affect open streams.
     pub encrypt_outgoing: bool,
-    /// Whether this node rejects messages that are not encrypted. Default: on. Go:
-    /// `GossipVerifyIncoming`.
+    /// Whether this node rejects unencrypted messages. Default: on. Go: `GossipVerifyIncoming`.
     ///
-    /// When this is switched on, open streams without encryption end.
+    /// Turning this on closes any unencrypted streams.
     pub verify_incoming: bool,
     /// Whether this node accepts encryption version 0, which Go nodes of protocol version 1 use.
     /// Default: off.
     ///
     /// An attacker on the network can truncate captured messages of this version.
     pub accept_v0: bool,
-    /// The file to which the keyring is written when a member changes it. Default: none.
+    /// Where to save the keyring whenever a member changes it. Default: none.
     ///
     /// The node checks the file each second, and
     /// [applies outside changes](crate::guide::keyring_files#keys-from-a-secret-store). A relative
     /// path is resolved when the node starts.
     ///
-    /// A node sends a returning member only keys that it has received in a rotation. So if all
-    /// running members have started from copies of this file, a member with an older key needs the
-    /// next rotation.
+    /// A node only sends a returning member keys that it received through a rotation. If every
+    /// running member started from a copy of this file, a member with an older key must wait for
+    /// the next rotation.
     pub keyring_file: Option<PathBuf>,
-    /// The keys that [admit hosts](crate::guide::rotation#a-join-key), and that no rotation
-    /// removes. Default: none.
+    /// Keys that [admit new hosts](crate::guide::rotation#a-join-key) and survive rotations.
+    /// Default: none.
     ///
-    /// A host with one of them gets the cluster's current key when it joins, and so needs no
-    /// `keyring_file`. A second one serves to replace the first. They need the native wire format.
+    /// A host with a join key receives the current cluster key when it joins, so it doesn't need a
+    /// `keyring_file`. Add a second join key when replacing the first. Requires the native wire
+    /// format.
     ///
     /// Members list a host only once it has the current key, so they can call it immediately.
     /// Groups that have rotated separately also use the join key to merge again.
@@ -248,9 +245,9 @@ pub struct Encryption {
     /// [replaces its key](crate::guide::rotation#rotate-on-a-schedule), at least 10 s. Default:
     /// none.
     ///
-    /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The
-    /// node needs [`join_keys`](Self::join_keys) or a [`keyring_file`](Self::keyring_file) that it
-    /// can write, and a wire format other than HashiCorp's.
+    /// A key is also replaced after about 2^30 messages cluster-wide, a quarter of its usage limit.
+    /// Requires [`join_keys`](Self::join_keys) or a writable [`keyring_file`](Self::keyring_file),
+    /// and a wire format other than HashiCorp's.
     ///
     /// With a join key, the first key is replaced after 2 minutes or a quarter of the interval,
     /// whichever is shorter, even if it came from a keyring file. A lone node skips this early
@@ -274,7 +271,7 @@ pub struct Encryption {
 
 #[cfg(feature = "encryption")]
 impl Encryption {
-    /// Creates settings with these keys and both switches on.
+    /// Creates a config that uses `keyring` to encrypt outgoing and verify incoming messages.
     pub fn new(keyring: Keyring) -> Self {
         Self {
             keyring,
@@ -289,15 +286,15 @@ impl Encryption {
         }
     }
 
-    /// Creates settings for a node that has only this [join key](Self::join_keys).
+    /// Creates a config from a single [join key](Self::join_keys).
     pub fn from_join_key(key: SecretKey) -> Self {
         Self { join_keys: vec![key.clone()], ..Self::new(Keyring::new(key)) }
     }
 
-    /// Creates settings for a node that has only the [join keys](Self::join_keys) in this file.
+    /// Creates a config from a file of [join keys](Self::join_keys).
     ///
-    /// The file has one key in base64 on each line, or the format of a
-    /// [keyring file](Self::from_file). It may be read-only.
+    /// The file contains one base64 key per line, or uses the [keyring file](Self::from_file)
+    /// format. It may be read-only.
     ///
     /// `#` starts a comment that runs to the end of the line, and a file with only comments counts
     /// as empty. The JSON format doesn't allow a trailing comma. If the node also has a keyring
@@ -311,7 +308,7 @@ impl Encryption {
         Ok(Self { join_keys, join_key_file: Some(path), ..first })
     }
 
-    /// Adds the [join keys](Self::join_keys) in this file to a node that has other keys too.
+    /// Loads [join keys](Self::join_keys) from a file, keeping the existing keyring.
     ///
     /// # Errors
     /// The same as for [`from_join_key_file`](Self::from_join_key_file).
@@ -325,23 +322,21 @@ impl Encryption {
         self.grace_period.unwrap_or((interval / 2).min(Duration::from_secs(86_400)))
     }
 
-    /// Creates settings with one key, and both switches on. The key is 16, 24 or 32 bytes in
-    /// base64.
+    /// Like [`new`](Self::new), but takes a single base64-encoded key of 16, 24 or 32 bytes.
     ///
-    /// The commands `memberlist-agent keygen` and `openssl rand -base64 32` create such keys.
+    /// Generate one with `memberlist-agent keygen` or `openssl rand -base64 32`.
     ///
     /// # Errors
-    /// Fails if the text is no key. The error does not contain the text.
+    /// Fails if `key` isn't a valid key. The error never includes the input.
     pub fn from_base64(key: &str) -> Result<Self, KeyError> {
         Ok(Self::new(Keyring::new(SecretKey::from_base64(key)?)))
     }
 
-    /// Reads the keys from a file, and writes later changes of the keyring to it.
+    /// Loads the keyring from a file, and saves later changes back to it.
     ///
-    /// The file is a JSON array of keys in base64, the primary key first, as in Serf. If the file
-    /// is missing or empty, it is created with `keys`. A relative path is resolved when this
-    /// function is called. If a killed process left temporary files beside the file, they are
-    /// removed.
+    /// As in Serf, the file is a JSON array of base64 keys, primary key first. A missing or empty
+    /// file is initialized with `keys`. This call resolves a relative path immediately, and removes
+    /// any temporary files that a killed process left next to the file.
     ///
     /// # Errors
     /// Fails if the file cannot be read or written, or there are no keys.
@@ -425,22 +420,22 @@ impl Config {
         vec![("node".to_owned(), self.name.clone())]
     }
 
-    /// Creates settings for one data centre: see [`memberlist_protocol::Config::lan`].
+    /// Creates a config for a single data centre. See [`memberlist_protocol::Config::lan`].
     pub fn lan(name: impl Into<String>) -> Self {
         Self::with_protocol(name, memberlist_protocol::Config::lan())
     }
 
-    /// Creates settings for nodes in several regions: see [`memberlist_protocol::Config::wan`].
+    /// Creates a config for a multi-region cluster. See [`memberlist_protocol::Config::wan`].
     pub fn wan(name: impl Into<String>) -> Self {
         Self::with_protocol(name, memberlist_protocol::Config::wan())
     }
 
-    /// Creates settings for nodes on one machine: see [`memberlist_protocol::Config::local`].
+    /// Creates a config for nodes on one machine. See [`memberlist_protocol::Config::local`].
     pub fn local(name: impl Into<String>) -> Self {
         Self::with_protocol(name, memberlist_protocol::Config::local())
     }
 
-    /// Creates settings with the given settings of the protocol.
+    /// Creates a config with the given protocol settings and defaults for everything else.
     pub fn with_protocol(name: impl Into<String>, protocol: memberlist_protocol::Config) -> Self {
         Self {
             name: name.into(),
@@ -468,7 +463,7 @@ impl Config {
         }
     }
 
-    /// Sets the meta.
+    /// Sets this node's metadata.
     pub fn with_meta(mut self, meta: impl Into<Bytes>) -> Self {
         self.meta = meta.into();
         self

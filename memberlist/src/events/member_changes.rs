@@ -10,21 +10,20 @@ use super::member_values::{MemberValues, ValueChange};
 use super::member_watch::looks_the_same;
 use crate::events::follow::Follower;
 
-/// A change of the set of members that pass a filter: see
+/// A change to a filtered set of members, reported by
 /// [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 #[derive(Clone, PartialEq, Debug)]
 pub enum MemberChange {
-    /// The member is new in the set. It has joined, has restarted, or passes the filter now.
+    /// The member joined, restarted, or started matching the filter.
     Insert(Member),
-    /// A member of the set has another address, meta or versions, or has changed between alive and
-    /// suspect.
+    /// The member changed its address, metadata or versions, or moved between alive and suspect.
     Update(Member),
-    /// The member is gone, has restarted, or no longer passes the filter. The record is the one
-    /// that was reported last.
+    /// The member departed, restarted, or stopped matching the filter. Holds the last reported
+    /// record.
     Remove(Member),
 }
 
-/// The changes of the members that pass a filter: see
+/// Yields changes to a filtered set of members. Created by
 /// [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 ///
 /// It is also a [`Stream`] of these changes.
@@ -54,7 +53,8 @@ impl MemberChanges {
 
     /// Waits for the next change. Returns `None` after shutdown.
     ///
-    /// If the future is dropped, no change is lost.
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never loses a change.
     pub async fn next(&mut self) -> Option<MemberChange> {
         StreamExt::next(self).await
     }

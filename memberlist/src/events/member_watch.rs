@@ -10,7 +10,7 @@ use memberlist_protocol::Member;
 use crate::events::follow::{Current, Follower};
 use crate::events::hub::Hub;
 
-/// The current live members, and each change of them: see
+/// Yields the list of live members whenever it changes. Created by
 /// [`Memberlist::watch_members`](crate::Memberlist::watch_members).
 ///
 /// It is also a [`Stream`] of these lists.
@@ -27,15 +27,15 @@ impl MemberWatch {
         Self { hub: Arc::clone(hub), follower: hub.follow(), last: None }
     }
 
-    /// Returns the live members now, sorted by name.
+    /// Returns the current live members, sorted by name.
     pub fn current(&self) -> Vec<Member> {
         self.hub.live_members()
     }
 
-    /// Waits until a member joins, goes, or changes its state, address, meta or steady mark. Then
-    /// returns the live members, or `None` after shutdown.
+    /// Waits for a change and returns the live members, or `None` after shutdown.
     ///
-    /// The first call returns at once. Changes between two calls are combined into one.
+    /// The first call returns immediately. Later calls wait until a member joins, departs, or
+    /// changes its state, address, metadata or steadiness. Changes between calls are coalesced.
     pub async fn changed(&mut self) -> Option<Vec<Member>> {
         self.next().await
     }

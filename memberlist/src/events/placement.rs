@@ -1,7 +1,7 @@
-//! The owners of a key, by rendezvous hashing.
+//! Assigns keys to owners by rendezvous hashing.
 //!
-//! Nodes of several releases must compute the same owners. So the weights, the order of equal
-//! weights, and the choice of omitted members must never change.
+//! Different releases must agree on the owners, so the weights, the tie-breaking order and the
+//! choice of omitted members must never change.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use siphasher::sip::SipHasher13;
 
 use super::hub::Hub;
 
-/// An immutable snapshot of the members that can own keys: see
+/// An immutable snapshot of the members that can own keys, created by
 /// [`Memberlist::placement`](crate::Memberlist::placement).
 ///
-/// The *candidates* are the live members with a flag, including suspects. The snapshot omits
-/// candidates that are not [steady](Member::is_steady), so that their keys stop moving. It omits at
-/// most a third of the candidates, rounded down, because a bad network marks healthy members too.
-/// If more are not steady, it omits those with the lowest names.
+/// The *candidates* are the live members that have the flag, including suspects. Candidates that
+/// aren't [steady](Member::is_steady) are omitted so that their keys stop moving. Because a bad
+/// network makes healthy members look unsteady too, at most a third of the candidates (rounded
+/// down) are omitted, lowest names first.
 ///
 /// If a member fails at regular intervals, its keys move at most six times in ten minutes, or seven
 /// if it fails again just after becoming steady.
@@ -50,11 +50,10 @@ impl Placement {
         &self.members
     }
 
-    /// Returns the first `n` owners of a key, or all members if there are fewer. No member is
-    /// repeated.
+    /// Returns the first `n` distinct owners of a key, or all members if there are fewer.
     ///
-    /// Each key has its own order of the members. If a member joins or goes, the other members keep
-    /// their order. While all candidates are steady, the first owner is that of
+    /// Each key ranks the members in its own order, which is preserved as other members come and
+    /// go. While all candidates are steady, the first owner matches
     /// [`owner_of`](crate::Memberlist::owner_of).
     ///
     /// Each call computes one hash for each member.
@@ -62,12 +61,12 @@ impl Placement {
         self.ranked(key.as_ref(), n).cloned().collect()
     }
 
-    /// Returns `n` owners like [`owners`](Self::owners), but takes each [zone](Member::zone) once
-    /// before it repeats one.
+    /// Like [`owners`](Self::owners), but uses every [zone](Member::zone) once before repeating
+    /// any.
     ///
-    /// Members without a zone count as one zone. The first owner is the same as that of `owners`.
-    /// Zones get equal numbers of replicas if `n` is a multiple of their number, so the members of
-    /// a small zone then own more keys.
+    /// The first owner matches `owners`, and members without a zone count as one zone. If `n` is a
+    /// multiple of the zone count, replicas are split evenly between zones, so members in a small
+    /// zone own more keys.
     pub fn owners_across_zones(&self, key: impl AsRef<[u8]>, n: usize) -> Vec<Member> {
         let mut taken = BTreeMap::<Option<&str>, usize>::new();
         let mut rounds = Vec::with_capacity(self.members.len());
@@ -95,9 +94,9 @@ impl Placement {
     }
 }
 
-/// Creates the placement of these candidates, as a node does, for tests of an application.
+/// Builds a placement from these candidates just as a node would, for use in your tests.
 ///
-/// Members that are not live are omitted. Of several members with one name, the first counts.
+/// Members that aren't live are omitted. If a name is repeated, the first entry wins.
 impl FromIterator<Member> for Placement {
     fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Self {
         let mut live: Vec<_> = members.into_iter().filter(|it| it.state.is_live()).collect();
@@ -124,8 +123,7 @@ pub(super) fn is_candidate(member: &Member, state: &MemberState, flag: &str) -> 
     member.state.is_live() && state.contains_key(flag)
 }
 
-/// Returns the claim of a member to a key. It must never change, since several releases can share a
-/// cluster.
+/// Returns a member's weight for a key. This must never change, because a cluster can mix releases.
 pub(crate) fn weight(member: &NodeId, key: &[u8]) -> u64 {
     let mut hasher = SipHasher13::new();
     hasher.write(&[member.len() as u8]);

@@ -1,5 +1,4 @@
-//! The watch of a placement. It follows the candidates, and yields a snapshot when they have
-//! stopped changing.
+//! Watches a placement's candidates, and yields a snapshot once they stop changing.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,10 +18,10 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// reader.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
-/// The current [`Placement`], and then each new one: see
+/// Watches a [`Placement`] for changes. Created by
 /// [`Memberlist::watch_placement`](crate::Memberlist::watch_placement).
 ///
-/// It is also a [`Stream`] of these snapshots.
+/// Also a [`Stream`] that yields the current placement, followed by each new one.
 #[derive(Debug)]
 pub struct PlacementWatch {
     follower: Follower,
@@ -47,8 +46,10 @@ impl PlacementWatch {
 
     /// Waits for the next snapshot. Returns `None` after shutdown.
     ///
-    /// The delay of a change begins when this method finds the change. If the future is dropped, no
-    /// change is lost.
+    /// The debounce delay starts when this method sees a change.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never loses a change.
     pub async fn next(&mut self) -> Option<Placement> {
         StreamExt::next(self).await
     }

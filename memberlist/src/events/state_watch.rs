@@ -1,5 +1,4 @@
-//! The watch of member state. It has no queue, but compares the current maps with those that it has
-//! reported.
+//! Watches member state without a queue, by diffing the current maps against those last reported.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -11,19 +10,19 @@ use memberlist_protocol::{MemberState, NodeId};
 
 use crate::events::follow::{Current, Follower};
 
-/// A new value or the deletion of one key, in the state of one member.
+/// A key that was set or deleted in a member's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct StateChange {
     /// The owner of the key.
     pub member: NodeId,
-    /// The whole key, including the prefix of the watch.
+    /// The full key, including the watched prefix.
     pub key: String,
-    /// The new value. `None` if the key was deleted, or has gone with its member.
+    /// The new value, or `None` if the key was deleted or its member is gone.
     pub value: Option<Bytes>,
 }
 
-/// A snapshot of member state, and then its changes: see
+/// Yields a snapshot of member state, followed by lists of changes. Created by
 /// [`Memberlist::watch_state`](crate::Memberlist::watch_state).
 ///
 /// It is also a [`Stream`] of these lists.
@@ -42,7 +41,8 @@ impl StateWatch {
 
     /// Waits for the next list of changes, sorted by member and key. Returns `None` after shutdown.
     ///
-    /// If the future is dropped, no change is lost.
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never loses a change.
     pub async fn next(&mut self) -> Option<Vec<StateChange>> {
         StreamExt::next(self).await
     }

@@ -71,14 +71,15 @@ impl Drop for NoticeStream {
     }
 }
 
-/// A subscription to the events of a node, and a [`Stream`] of them: see
+/// A [`Stream`] of cluster events, created by
 /// [`Memberlist::subscribe`](crate::Memberlist::subscribe).
 #[derive(Debug)]
 pub struct Subscription(pub(crate) NoticeStream);
 
 impl Subscription {
-    /// Returns the next event, or `None` after shutdown when no events are left.
+    /// Returns the next event, or `None` once the node has shut down and the queue is empty.
     ///
+    /// # Cancel safety
     /// This method is cancel safe: an event is removed from the queue only when it is returned.
     pub async fn next(&mut self) -> Option<Event> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await

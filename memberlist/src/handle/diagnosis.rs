@@ -1,7 +1,7 @@
-//! The methods that report on a node and its members.
+//! Methods for diagnosing a node and its members.
 //!
-//! For the state machine, a lockout looks like a cut route. So `explain` and `health` add keys and
-//! certificates to its findings.
+//! The state machine can't tell a lockout from a broken route, so `explain` and `health` add key
+//! and certificate problems to its findings.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::metrics::sample::Drops;
 
 /// # Diagnosis
 impl<T: Transport> Memberlist<T> {
-    /// Explains the [`health_score`](Self::health_score) of this node.
+    /// Explains this node's [`health_score`](Self::health_score).
     ///
-    /// The report contains the causes of changes, stalls of this process, whether packets arrive at
-    /// all, and why this node cannot join its seeds.
+    /// The report covers why the score changed, process stalls, whether any packets are arriving,
+    /// and why this node can't join its seeds.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -44,14 +44,14 @@ impl<T: Transport> Memberlist<T> {
         Ok(health)
     }
 
-    /// Returns the health score of this node: 0 is healthy, above 0 is degraded.
+    /// Returns this node's health score: 0 is healthy, and anything higher is degraded.
     ///
     /// A degraded node probes `score + 1` times more slowly.
     pub fn health_score(&self) -> u32 {
         self.inner.shared.hub.health_score()
     }
 
-    /// Explains why a member is in its state.
+    /// Explains why a member is in its current state.
     ///
     /// The explanation contains:
     ///
@@ -60,8 +60,8 @@ impl<T: Transport> Memberlist<T> {
     /// - the members that suspect it, and when the suspicion expires;
     /// - conclusions, such as a route that works in one direction only.
     ///
-    /// The [`Display`](std::fmt::Display) of the explanation is a string for operators. Returns
-    /// `None` if this node has no record of a member with this name.
+    /// Its [`Display`](std::fmt::Display) output is meant for operators. Returns `None` if the
+    /// member is unknown.
     ///
     /// ```no_run
     /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
@@ -99,7 +99,7 @@ impl<T: Transport> Memberlist<T> {
     /// Pings a live member with a packet and returns the round-trip time.
     ///
     /// # Errors
-    /// Fails if the name is not that of a live member, or the member does not answer within
+    /// Fails if `name` isn't a live member, or doesn't respond within
     /// [`probe_timeout`](memberlist_protocol::Config::probe_timeout).
     pub async fn ping(&self, name: &str) -> Result<Duration, PingError> {
         self.inner.check_open()?;
@@ -115,10 +115,9 @@ impl<T: Transport> Memberlist<T> {
         }
     }
 
-    /// Returns the last round-trip time of each known member that has answered a direct ping of
-    /// this node.
+    /// Returns the latest round-trip time to each known member that has replied to a direct ping.
     ///
-    /// [`explain`](Self::explain) has the same value for one member.
+    /// For a single member, use [`explain`](Self::explain).
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -126,7 +125,7 @@ impl<T: Transport> Memberlist<T> {
         self.commands().call(|machine, _| machine.round_trips().collect()).await
     }
 
-    /// Returns the counters of this node.
+    /// Returns this node's protocol counters.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -134,12 +133,12 @@ impl<T: Transport> Memberlist<T> {
         self.commands().call(|machine, _| *machine.stats()).await
     }
 
-    /// Returns what this node has dropped since its start.
+    /// Returns counts of what this node has dropped since it started.
     pub fn drops(&self) -> Drops {
         self.inner.shared.context.drops.snapshot()
     }
 
-    /// Adds an application state that is too large. It replaces the findings about blocked streams.
+    /// Reports an oversized application state in place of any findings about blocked streams.
     fn explain_failed_streams(&self, findings: &mut Vec<Finding>) {
         if let Some(cause) = self.inner.shared.app_states.size_finding() {
             findings.retain(|finding| !blames_streams(finding));

@@ -16,20 +16,20 @@ use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
 
-/// The keys of a cluster, managed from one member: see
+/// Manages the cluster's encryption keys. Returned by
 /// [`Memberlist::keys`](crate::Memberlist::keys).
 ///
-/// To replace a key, call [`rotate`](Self::rotate). For single steps, call
-/// [`install`](Self::install), [`activate`](Self::activate), and [`remove`](Self::remove) for the
-/// old key. All of them can be repeated safely, and called on any member. If two members rotate to
-/// different keys at the same time, they may get [`KeysError::Unsettled`].
+/// To replace a key, call [`rotate`](Self::rotate). To do it step by step,
+/// [`install`](Self::install) and [`activate`](Self::activate) the new key, then
+/// [`remove`](Self::remove) the old one. These calls work from any member and are safe to retry.
+/// Concurrent rotations to different keys may fail with [`KeysError::Unsettled`].
 ///
-/// A live member that received all requests can always decrypt the messages of the others. This
-/// holds for any number of rotations, even if requests are repeated, delayed or abandoned. It may
-/// no longer hold after [`forced`](Self::forced) steps or changes by hand.
+/// A live member that received every request can always decrypt the other members' messages, across
+/// any number of rotations and even if requests are duplicated, delayed or abandoned. Manual
+/// changes and [`forced`](Self::forced) steps void this guarantee.
 ///
-/// A new key is sent encrypted with the current key. If somebody else may know the current key,
-/// take the steps for [a stolen key](crate::guide::stolen_key) instead.
+/// New keys are sent encrypted with the current key. If that key may be compromised, follow the
+/// steps for [a stolen key](crate::guide::stolen_key) instead.
 pub struct Keys<'m, T: Transport> {
     manager: KeyManager<'m>,
     transport: PhantomData<&'m T>,
@@ -43,7 +43,7 @@ impl<T: Transport> fmt::Debug for Keys<'_, T> {
 
 /// # Keys
 impl<T: Transport> Memberlist<T> {
-    /// Returns the keys of the cluster, or `None` if this node was started without
+    /// Returns the cluster's key manager, or `None` if this node was started without
     /// [`Config::encryption`](crate::Config::encryption).
     ///
     /// ```no_run
@@ -62,52 +62,52 @@ impl<T: Transport> Memberlist<T> {
 }
 
 impl<T: Transport> Keys<'_, T> {
-    /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep
-    /// members from being cut off.
+    /// Skips the safety checks that stop [`activate`](Self::activate) and [`remove`](Self::remove)
+    /// from cutting members off.
     ///
     /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed)
-    /// ones. It removes no [join key](crate::Encryption::join_keys), so hosts with that key can
-    /// still join.
+    /// ones. It never removes a [join key](crate::Encryption::join_keys), so hosts with that key
+    /// can still join.
     #[must_use]
     pub fn forced(mut self) -> Self {
         self.manager.forced = true;
         self
     }
 
-    /// Makes [`rotate`](Self::rotate) and [`rotate_to`](Self::rotate_to) keep the old keys for this
-    /// time. Default: zero.
+    /// Sets how long [`rotate`](Self::rotate) and [`rotate_to`](Self::rotate_to) keep the old keys.
+    /// Default: zero.
     ///
-    /// A member that has left, and returns within the grace period, gets the new key. The rotation
-    /// returns after the activation, and one of the members removes the old keys later. That
-    /// removal is never forced.
+    /// A member that left and returns within the grace period receives the new key. The rotation
+    /// returns once the key is active, and a member removes the old keys later. That removal is
+    /// never forced.
     #[must_use]
     pub fn with_grace(mut self, grace: Duration) -> Self {
         self.manager.grace = grace;
         self
     }
 
-    /// Returns the keys of this node, the primary first.
+    /// Returns this node's keys, primary key first.
     pub fn local(&self) -> Vec<KeyInfo> {
         self.manager.local.keyring.list()
     }
 
-    /// Returns the age and the use of this node's primary key, and the state of its keyring file.
+    /// Returns the age and usage of this node's primary key, and the status of its keyring file.
     pub fn status(&self) -> KeyringStatus {
         self.manager.local.status()
     }
 
-    /// Returns the [join keys](crate::Encryption::join_keys) of this node.
+    /// Returns this node's [join keys](crate::Encryption::join_keys).
     pub fn join_keys(&self) -> Vec<Fingerprint> {
         self.manager.join_keys()
     }
 
-    /// Replaces the join keys of this node by `first` and `others`.
+    /// Replaces this node's join keys with `first` and `others`.
     ///
     /// A node with a [`join_key_file`](crate::Encryption::join_key_file) follows that file instead.
     /// The manual has [the steps](crate::guide::rotation#replace-the-join-key).
     ///
     /// # Errors
-    /// Returns [`KeyringError::Full`] if the keyring has no room. Nothing changes then.
+    /// Returns [`KeyringError::Full`], without changing anything, if the keys don't fit.
     pub fn set_join_keys(
         &self,
         first: SecretKey,
@@ -117,7 +117,7 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.local.set_join_keys(&keys)
     }
 
-    /// Returns whether this node encrypts what it sends.
+    /// Returns whether this node encrypts outgoing messages.
     pub fn encrypts_outgoing(&self) -> bool {
         self.manager.sealing.encrypt_outgoing.load(Ordering::Relaxed)
     }
@@ -127,7 +127,7 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.sealing.encrypt_outgoing.store(on, Ordering::Relaxed);
     }
 
-    /// Returns whether this node rejects messages that are not encrypted.
+    /// Returns whether this node rejects unencrypted messages.
     pub fn verifies_incoming(&self) -> bool {
         self.manager.sealing.verify_incoming.load(Ordering::Relaxed)
     }
@@ -142,11 +142,11 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.sealing.verify_incoming.store(on, Ordering::Relaxed);
     }
 
-    /// Adds a key to the keyring of this node only.
+    /// Installs a key on this node only.
     ///
-    /// This is for clusters with nodes of Go memberlist, whose keyrings cannot be changed over the
-    /// network. Complete each step on every node before the next step. Nodes never send such a key
-    /// to each other.
+    /// Use this in clusters with Go memberlist nodes, whose keyrings can't be changed over the
+    /// network. Complete each step on every node before starting the next. Keys installed this way
+    /// are never sent to other nodes.
     ///
     /// # Errors
     /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its
@@ -155,10 +155,9 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.local.apply(&KeyRequest::Install(key), Origin::Operator).await
     }
 
-    /// Makes an installed key the primary key of this node only: see
-    /// [`install_here`](Self::install_here).
+    /// Makes an installed key primary on this node only.
     ///
-    /// Install the key on every node first.
+    /// First install it on every node with [`install_here`](Self::install_here).
     ///
     /// # Errors
     /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and
@@ -170,7 +169,7 @@ impl<T: Transport> Keys<'_, T> {
             .await
     }
 
-    /// Removes a key from the keyring of this node only: see [`install_here`](Self::install_here).
+    /// Removes a key from this node only. See [`install_here`](Self::install_here).
     ///
     /// Activate another key on every node first. Unlike [`remove`](Self::remove), this leaves no
     /// record of the removal.
@@ -185,22 +184,22 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.local.apply(&KeyRequest::Remove(key.to_bytes(), None), Origin::Operator).await
     }
 
-    /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved)
+    /// Lists the keys on every live member, including members that [can't save](KeyReport::unsaved)
     /// them.
     pub async fn list(&self) -> KeyReport {
         self.manager.list().await
     }
 
-    /// Replaces all keys by a new one of the same size as the primary key.
+    /// Rotates the cluster to a newly generated key of the same size as the primary key.
     ///
-    /// Returns the fingerprint of the new key and the last answer of each member. After this call,
-    /// every live member uses the new key. The old keys are removed, except during a
-    /// [grace period](Self::with_grace). A member that joins during the rotation can keep them for
+    /// On success, every live member uses the new key, and the call returns its fingerprint and
+    /// each member's last response. The old keys are removed unless you set a
+    /// [grace period](Self::with_grace), although a member that joins mid-rotation may keep them
     /// longer.
     ///
-    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in
-    /// memory only. If it is restarted with its old key, the others reject it. The log and
-    /// [`KeyReport::unsaved`] name such members.
+    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) holds the new key only
+    /// in memory, and is rejected if it restarts with its old key. Such members are logged and
+    /// listed in [`KeyReport::unsaved`].
     ///
     /// Each step retries an unresponsive member for five probe intervals. If the member is suspect
     /// by then, the step also waits for that suspicion to end.
@@ -210,14 +209,14 @@ impl<T: Transport> Keys<'_, T> {
     /// have.
     ///
     /// # Errors
-    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the
-    /// same key. If failed members have blocked the rotation, a call on any member continues it.
-    /// After [`KeysError::Cancelled`], the next call makes another key.
+    /// See [`rotate_to`](Self::rotate_to). Call this method again to resume with the same key. A
+    /// rotation blocked by failed members can be resumed from any member. After
+    /// [`KeysError::Cancelled`], the next call generates a different key.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         self.manager.rotate().await
     }
 
-    /// Replaces all keys by the given one.
+    /// Rotates the cluster to the given key, replacing all others.
     ///
     /// The rotation has these steps:
     ///
@@ -225,15 +224,15 @@ impl<T: Transport> Keys<'_, T> {
     /// 2. Activate the key when all members have it.
     /// 3. Retire the other keys when all members encrypt with the new one.
     /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if
-    ///    that is zero. Messages that use the old keys arrive in this time.
+    ///    that is zero, so that in-flight messages that use the old keys can arrive.
     /// 5. Remove the other keys.
     ///
     /// With a [grace period](Self::with_grace), the call returns after step 2.
     ///
-    /// Members may join and leave during the rotation. One that joins during step 5 drops the old
-    /// keys a few seconds later. A rotation that is stopped cuts off no member. To continue it,
-    /// call this method with the same key. If another rotation has retired keys, this one waits for
-    /// it first, for two probe intervals.
+    /// Members may join and leave during the rotation; one that joins during step 5 drops the old
+    /// keys a few seconds later. An interrupted rotation never cuts a member off, and you can
+    /// resume it by passing the same key again. If another rotation has retired keys, this one
+    /// first waits two probe intervals for it.
     ///
     /// # Errors
     /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the
@@ -253,22 +252,20 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.rotate_to(key).await
     }
 
-    /// Adds a key to the keyring of every live member. The members can then decrypt messages that
-    /// use the key.
+    /// Installs a key on every live member, so that they can decrypt messages that use it.
     ///
-    /// A [join key](crate::Encryption::join_keys) is never sent, so the call then only lists the
+    /// [Join keys](crate::Encryption::join_keys) are never sent, so passing one only lists the
     /// keys.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
         self.manager.install(key).await
     }
 
-    /// Makes an installed key the primary key of every live member. The members then encrypt with
-    /// the key.
+    /// Makes an installed key primary on every live member, so that they encrypt with it.
     ///
-    /// The [`forced`](Self::forced) activation of a join key also removes all keys that are no join
-    /// keys. It [excludes the hosts](crate::guide::stolen_key#with-a-join-key) that lack this one.
-    /// A member in [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat
-    /// the call after its return.
+    /// A [`forced`](Self::forced) activation of a join key also removes everything but join keys,
+    /// which [excludes the hosts](crate::guide::stolen_key#with-a-join-key) that lack this one. A
+    /// member in [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat
+    /// the call when it returns.
     ///
     /// # Errors
     /// In these cases nothing changes:
@@ -284,17 +281,16 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.activate(key).await
     }
 
-    /// Removes a key from the keyring of every live member.
+    /// Removes a key from every live member.
     ///
-    /// The key is retired everywhere first, so that no member can activate it in the meantime.
-    /// Messages that use the key are dropped after the removal. So wait a moment between the
-    /// activation of the new key and this call. Open streams continue.
+    /// The key is retired everywhere first, so that no member can activate it in the meantime. Wait
+    /// briefly between activating a new key and removing the old one, because in-flight messages
+    /// that use a removed key are dropped. Open streams are unaffected.
     ///
     /// The members record the removal. A member that returns with the key drops it, and only a new
     /// [`install`](Self::install) brings it back.
     ///
-    /// A [`forced`](Self::forced) removal takes place at once. A member never removes its primary
-    /// key.
+    /// A [`forced`](Self::forced) removal is immediate. A member never removes its primary key.
     ///
     /// # Errors
     /// In these cases no key is removed:
@@ -311,14 +307,14 @@ impl<T: Transport> Keys<'_, T> {
         self.manager.remove(key).await
     }
 
-    /// Lets key changes on all members ignore these absent hosts, and returns the keys of every
-    /// live member.
+    /// Stops these absent hosts from blocking key changes on any member, and lists every live
+    /// member's keys.
     ///
-    /// Name a failed member, or an unreachable seed as the error of a rotation names it.
+    /// Pass the names of failed members, or unreachable seeds as the rotation error spells them.
     ///
-    /// The next rotation makes a key that these hosts never had. They are locked out once the older
-    /// keys are removed, which [`KeyReport::still_admit`] lists. Other absent hosts still keep
-    /// their keys from being removed. A member that returns before the removal counts again.
+    /// The next rotation generates a key that these hosts never had, and they are locked out once
+    /// the older keys in [`KeyReport::still_admit`] are removed. Other absent hosts still block the
+    /// removal of their keys. A member that returns before the removal is no longer ignored.
     ///
     /// A host with a [join key](crate::Encryption::join_keys) is never locked out in this way.
     ///

@@ -1,11 +1,11 @@
-//! The confirmation of a leave.
+//! Confirms that the cluster has received this node's leave message.
 //!
-//! A leave message that was sent can still be lost: the shutdown may close its connection, or its
-//! receivers may leave too. The remaining members would then declare this node dead. So the node
-//! pings members with its leave message, until one that stays has answered.
+//! The message can be lost if shutdown closes its connection or its recipients also leave, and the
+//! remaining members would then declare this node dead. To prevent that, the node piggybacks the
+//! message on pings until a member that is staying replies.
 //!
-//! A seed may list this node before this node lists any member. So the seeds of unfinished joins
-//! get such a ping too.
+//! Seeds of unfinished joins are pinged too, because a seed may list this node before this node
+//! knows any member.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::Memberlist;
 use crate::command::Command;
 use crate::error::Closed;
 
-/// The interval at which a stopping node checks whether its remaining work has ended.
+/// How often a stopping node checks whether its remaining work is done.
 pub(super) const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) async fn wait_while(deadline: Instant, is_busy: impl Fn() -> bool) {
@@ -30,7 +30,7 @@ pub(super) async fn wait_while(deadline: Instant, is_busy: impl Fn() -> bool) {
 }
 
 impl<T: Transport> Memberlist<T> {
-    /// Waits until meta that this node has held back is sent, but at most for `limit`.
+    /// Waits up to `limit` for any deferred metadata update to be sent.
     pub(super) async fn flush_meta(&self, limit: Duration) {
         let flushing = async {
             // The node announces only once, or frequent updates would renew the wait.
@@ -44,7 +44,7 @@ impl<T: Transport> Memberlist<T> {
         let _ = timeout(limit, flushing).await;
     }
 
-    /// Waits until the message of the leave that `began` at this time has arrived.
+    /// Waits for confirmation of the leave that started at `began`.
     pub(super) async fn confirm_leave(&self, began: Instant, was_alone: bool) {
         if was_alone {
             // A seed ignores the leave message until it has admitted this node.

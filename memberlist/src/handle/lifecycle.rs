@@ -1,4 +1,4 @@
-//! The methods that start a node, join, leave and stop it.
+//! Methods for starting a node, joining, leaving and shutting down.
 //!
 //! `members` and `subscribe` are here too, so that the reference begins with the core methods.
 
@@ -30,9 +30,9 @@ use crate::seeds::address::split_lists;
 impl Memberlist {
     /// Starts a node on UDP and TCP at this address. Port 0 selects a free port.
     ///
-    /// The transport has its default settings. For others, bind a
-    /// [`NetTransport`](crate::net::NetTransport) and pass it to [`start`](Self::start). A host
-    /// name instead of an IP address blocks this thread until it is resolved.
+    /// This uses the default transport config. To customize it, bind a
+    /// [`NetTransport`](crate::net::NetTransport) and pass it to [`start`](Self::start). If `addr`
+    /// is a host name, resolving it blocks the calling thread.
     ///
     /// ```
     /// use memberlist::{Config, Memberlist};
@@ -45,7 +45,7 @@ impl Memberlist {
     /// ```
     ///
     /// # Errors
-    /// Fails if the address or a setting cannot be used.
+    /// Fails if the address can't be bound or the config is invalid.
     pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
         Builder::new(config).bind(addr).await
     }
@@ -53,41 +53,39 @@ impl Memberlist {
 
 /// # From start to stop
 impl<T: Transport> Memberlist<T> {
-    /// Starts a node that uses this transport. The node has no other members until it joins a
-    /// cluster.
+    /// Starts a node on the given transport. The node is alone until it joins a cluster.
     ///
     /// To set a delegate, use [`Builder`].
     ///
     /// # Errors
-    /// Fails if a setting cannot be used.
+    /// Fails if the config is invalid.
     pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
         Builder::new(config).start(transport).await
     }
 
     /// Joins a cluster through *seeds*, which are addresses of some of its members.
     ///
-    /// Pass one [`SocketAddr`](std::net::SocketAddr) or string, or several of either. The node
-    /// contacts up to [`Config::join_concurrency`] addresses at a time (16 by default), and each
-    /// seed has its own result. A string is written as `[name/]host[:port]`. The host is an IP
-    /// address or a host name. The default port is [`Config::default_port`]. The name is optional,
-    /// and says which node is expected at the address.
+    /// Pass a [`SocketAddr`](std::net::SocketAddr), a string, or a collection of either, and get
+    /// one result per seed. Strings have the form `[name/]host[:port]`, where `name` is the node
+    /// you expect at that address, `host` is an IP address or host name, and `port` defaults to
+    /// [`Config::default_port`]. Up to [`Config::join_concurrency`] addresses (16 by default) are
+    /// contacted concurrently.
     ///
-    /// A host name may have many addresses, of which up to 256 are used. The node contacts three of
-    /// them at first, in random order. Each time 500 ms pass without an answer, it contacts three
-    /// more. Each contact transfers the whole member table, so after the first answer, the node
-    /// skips the addresses of known members. It still contacts the other addresses, because they
-    /// may belong to a separate cluster, which the join then merges. The join ends when no address
-    /// is left, or when three answers in a row came from known members. The second rule is for
-    /// members behind NAT, which advertise other addresses than the name has.
+    /// If a host name resolves to several addresses, the node tries up to 256 in random order:
+    /// three at first, and three more after every 500 ms without a response. Because each contact
+    /// transfers the whole member table, known members are skipped after the first response. The
+    /// other addresses are still contacted, in case they belong to a separate cluster that needs
+    /// merging. The join ends when the addresses run out, or after three consecutive responses from
+    /// known members, which happens when members behind NAT advertise different addresses.
     ///
-    /// If a seed is busy, it sends a retry delay and the addresses of other members. The node makes
-    /// up to ten attempts, the last one within three times
+    /// A busy seed replies with a retry delay and the addresses of other members. The node makes up
+    /// to ten attempts, the last one within three times
     /// [`stream_timeout`](memberlist_protocol::Config::stream_timeout).
     ///
     /// If this node has left the cluster, a join makes it alive again.
     ///
-    /// Link-local IPv6 addresses (`fe80::…`) do not work: they are valid on one interface only, and
-    /// members pass addresses on.
+    /// Link-local IPv6 addresses (`fe80::…`) don't work, because members share addresses with each
+    /// other and these are valid on only one interface.
     ///
     /// ```no_run
     /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
@@ -97,15 +95,15 @@ impl<T: Transport> Memberlist<T> {
     /// # Ok(()) }
     /// ```
     ///
-    /// When this method returns, this node has the list of members. The other members learn about
-    /// this node a moment later. The first node of a cluster may reach only itself. That is not an
-    /// error, and [`SeedResult::is_own`] reports it.
+    /// On return, this node has the member list, and the other members learn about it shortly
+    /// afterwards. It isn't an error for a cluster's first node to reach only itself;
+    /// [`SeedResult::is_own`] reports that case.
     ///
-    /// A node may restart at another address before the cluster has detected its failure. Its name
-    /// is then still in use, and the join is repeated until the name is free.
+    /// If a node restarts at a new address before the cluster detects its failure, its name is
+    /// still in use, so the join is retried until the name is free.
     ///
     /// # Errors
-    /// Fails if no seed admits this node. Each attempt has its reason, such as
+    /// Fails if no seed admits this node. Each attempt records why it failed, such as
     /// [`ExchangeError::Rejected`](memberlist_protocol::ExchangeError::Rejected).
     pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
         self.inner.join(&seeds.into_texts()).await
@@ -113,48 +111,48 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the live members, sorted by name.
     ///
-    /// These are the alive and the suspect members, including this node.
+    /// The list includes suspect members and this node.
     pub fn members(&self) -> Vec<crate::Member> {
         self.inner.shared.hub.live_members()
     }
 
-    /// Subscribes to the events of this node.
+    /// Subscribes to cluster events as this node sees them.
     ///
-    /// The first event is a [snapshot](crate::Event::Snapshot) of the members at the time of this
-    /// call. A member in the snapshot has no `Joined` event of its own.
+    /// The first event is a [snapshot](crate::Event::Snapshot) of the current members, which don't
+    /// get separate `Joined` events.
     ///
-    /// Every subscriber receives every later event. If more than
-    /// [`event_capacity`](crate::Config::event_capacity) events wait, a new snapshot replaces them
-    /// and reports how many events were missed.
+    /// Every subscriber receives every later event. If one falls more than
+    /// [`event_capacity`](crate::Config::event_capacity) events behind, its backlog is replaced by
+    /// a new snapshot that reports how many it missed.
     pub fn subscribe(&self) -> Subscription {
         let shared = &self.inner.shared;
         let capacity = Capacity { events: self.inner.config.event_capacity, others: None };
         Subscription(shared.hub.subscribe(capacity))
     }
 
-    /// Leaves the cluster. The other members then report this node as left, not as failed.
+    /// Leaves the cluster gracefully, so that other members report this node as left, not failed.
     ///
-    /// This method waits until the leave message and all accepted broadcasts have been sent. Until
-    /// it is shut down, the node still answers other members, but no node can join the cluster
-    /// through it. The node itself may join again.
+    /// Waits until the leave message and all accepted broadcasts have been sent. The node keeps
+    /// responding to members until it is shut down, and can rejoin, but no other node can join
+    /// through it.
     ///
-    /// A member that stays confirms the leave message, which takes a round trip. If no member
-    /// answers, the method continues after two probe timeouts. A node without members waits for the
-    /// seed of a running join instead. If that seed accepts the connection, but does not answer,
-    /// the wait lasts up to four probe timeouts.
+    /// The call waits one round trip for a remaining member to confirm the leave, and moves on
+    /// after two probe timeouts if none does. A node that is alone waits for the seed of any join
+    /// in progress instead, for up to four probe timeouts if that seed accepts the connection but
+    /// never responds.
     ///
-    /// It also waits until each answer that was passed to
-    /// [`respond`](crate::IncomingRequest::respond) has reached its sender.
-    /// [`shutdown`](Self::shutdown) waits for the requests that have no answer yet. An answer whose
-    /// request expires or whose stream breaks is lost, and only its sender gets an error.
+    /// It also waits for delivery of every response passed to
+    /// [`respond`](crate::IncomingRequest::respond), while [`shutdown`](Self::shutdown) waits for
+    /// requests that are still being handled. If a request expires or its stream breaks, the
+    /// response is lost and only the requester sees an error.
     ///
-    /// After a recent change of its [member state](crate::guide::applications#member-state), the
-    /// node first waits until the members have that change, for at most half of the timeout. The
-    /// same applies to [meta that it has held back](Self::update_meta).
+    /// Before leaving, the node spends up to half of `timeout` delivering recent
+    /// [member state](crate::guide::applications#member-state) changes and
+    /// [deferred metadata](Self::update_meta).
     ///
     /// # Errors
-    /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in
-    /// spite of that. An undelivered answer is no error if its sender has left too.
+    /// [`LeaveError`] reports what couldn't be sent in time. The node has left regardless. An
+    /// undelivered response isn't an error if the requester has also left.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         let began = Instant::now();
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
@@ -195,17 +193,20 @@ impl<T: Transport> Memberlist<T> {
         }
     }
 
-    /// Stops the node and closes its transport, without a leave message.
+    /// Stops the node and closes its transport, without sending a leave message.
     ///
-    /// This method waits until the port is free. Further calls do nothing.
+    /// Returns once the port is free. Calling it again has no effect.
     ///
-    /// After a [`leave`](Self::leave), it first waits until the application has answered the
-    /// requests that it has taken: for half of the leave's timeout, and at most 5 s. When none is
-    /// open, or half of that time is over, the queued requests fail with
-    /// [`RequestError::NoHandler`](crate::RequestError::NoHandler), which is safe to repeat. The
-    /// node then rejects new reliable messages, which their senders retry, and waits up to 1 s for
-    /// its last responses and receipts to arrive. If the future is dropped during these waits, the
-    /// node stops at once.
+    /// After a [`leave`](Self::leave), the node first drains its requests:
+    ///
+    /// 1. It waits for the application to respond to the requests it has taken, for up to half the
+    ///    leave timeout and at most 5 s. Once none is outstanding, or halfway through this wait,
+    ///    queued requests fail with [`RequestError::NoHandler`](crate::RequestError::NoHandler),
+    ///    which is safe to retry.
+    /// 2. It rejects new reliable messages, which their senders retry, and waits up to 1 s for its
+    ///    last responses and receipts to arrive.
+    ///
+    /// Dropping the future during these waits stops the node immediately.
     ///
     /// With no handler running, the first wait ends early once all undelivered responses are
     /// overdue: older than that limit, plus 1 s per 2 kB of their total size.
@@ -220,9 +221,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until the node has stopped and its port is free, without stopping the node.
     ///
-    /// A node stops at a call of [`shutdown`](Self::shutdown) on any clone, or if its task panics.
-    /// Use this method in a `select!` to end the application's own tasks with the node. A task that
-    /// waits here holds a handle, so dropping all other handles does not stop the node.
+    /// A node stops when any clone calls [`shutdown`](Self::shutdown), or when its task panics. Use
+    /// this in a `select!` to stop your own tasks along with it. The waiting task holds a handle,
+    /// so dropping all the others won't stop the node.
     pub async fn wait_for_shutdown(&self) {
         self.inner.shared.hub.closed().await;
         // After a panic, the transport is still open.
@@ -231,12 +232,12 @@ impl<T: Transport> Memberlist<T> {
 
     /// Replaces the list of [`Config::seeds`](crate::Config::seeds).
     ///
-    /// The node joins the new seeds at once, unless it has left.
-    /// [`seed_results`](Self::seed_results) waits for this attempt. An empty list ends all retries
-    /// and checks.
+    /// Unless it has left, the node joins the new seeds immediately; use
+    /// [`seed_results`](Self::seed_results) to wait for the outcome. An empty list stops all
+    /// retries and seed checks.
     ///
     /// # Errors
-    /// Fails if a seed is not written as `[name/]host[:port]`. The former seeds then stay.
+    /// Fails if a seed isn't of the form `[name/]host[:port]`, leaving the list unchanged.
     pub fn set_seeds<Form>(&self, seeds: impl Seeds<Form>) -> Result<(), SeedError> {
         let seeds = split_lists(&seeds.into_texts());
         for seed in &seeds {
@@ -248,9 +249,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the results of the latest attempt to join [`Config::seeds`](crate::Config::seeds).
     ///
-    /// The node makes the first attempt when it starts. This method waits until that attempt has
-    /// ended. Without seeds, the list is empty. Do not call [`join`](Self::join) with the same
-    /// seeds, because the node would join them twice.
+    /// Waits for the first attempt, which the node makes at startup. The list is empty if no seeds
+    /// are configured. Don't also pass these seeds to [`join`](Self::join), or the node will join
+    /// them twice.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -270,18 +271,16 @@ impl<T: Transport> Memberlist<T> {
         }
     }
 
-    /// Returns the contacts that have ended in the latest attempt to join the seeds, which may
-    /// still run.
+    /// Returns the contacts completed so far in the latest attempt to join the seeds.
     #[doc(hidden)]
     pub fn seed_attempts(&self) -> Vec<Attempt> {
         lock(&self.inner.seed_tasks).attempts.clone()
     }
 
-    /// Ends this node's reconnects to a dead member, such as one that an operator has removed for
-    /// good.
+    /// Stops this node from reconnecting to a dead member, such as a decommissioned host.
     ///
-    /// Seed checks also skip its address. The member can still return by its own join, or through
-    /// other members that reconnect. The call has no effect on a member in another state.
+    /// Seed checks also skip its address. The member can still return if it rejoins or another
+    /// member reconnects to it. Does nothing unless the member is dead.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -292,8 +291,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns a handle that does not keep this node running.
     ///
-    /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist`
-    /// keeps its own node running until [`shutdown`](Self::shutdown). Store this handle instead.
+    /// Use this inside a [`Delegate`](crate::Delegate). The node owns its delegate, so storing a
+    /// `Memberlist` there creates a cycle that keeps the node running until
+    /// [`shutdown`](Self::shutdown).
     pub fn downgrade(&self) -> WeakMemberlist<T> {
         WeakMemberlist {
             transport: Arc::downgrade(&self.transport),
@@ -301,7 +301,7 @@ impl<T: Transport> Memberlist<T> {
         }
     }
 
-    /// Returns the current settings of the protocol.
+    /// Returns the current protocol config.
     ///
     /// To change them, see [`reconfigure`](Self::reconfigure).
     ///
@@ -311,10 +311,10 @@ impl<T: Transport> Memberlist<T> {
         self.commands().call(|machine, _| machine.config().clone()).await
     }
 
-    /// Changes settings of the protocol while the node runs.
+    /// Changes the protocol config of a running node.
     ///
-    /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be
-    /// enabled and disabled. Start from the current [`settings`](Self::settings).
+    /// You can change intervals, timeouts and multipliers, and turn probing, gossip and exchanges
+    /// on or off. Start from the current [`settings`](Self::settings).
     ///
     /// Disabling `lifeguard.health_aware_probe` also resets the health score to 0.
     ///
@@ -336,8 +336,7 @@ impl<T: Transport> Memberlist<T> {
     /// ```
     ///
     /// # Errors
-    /// Fails if a setting is invalid, or a changed setting needs a restart. Then no setting
-    /// changes.
+    /// Fails without changing anything if a setting is invalid or requires a restart.
     pub async fn reconfigure(
         &self,
         settings: memberlist_protocol::Config,

@@ -1,4 +1,4 @@
-//! Member state for the application: its writes, reads and watch, and the owners of a key.
+//! Methods for writing, reading and watching member state, and for finding a key's owners.
 //!
 //! The rules are in the state machine. The driver copies each new version of a map to the published
 //! view, which shares its memory with the state machine.
@@ -20,8 +20,8 @@ use crate::events::state_watch::StateWatch;
 impl<T: Transport> Memberlist<T> {
     /// Sets a key in this node's [member state](crate::guide::applications#member-state).
     ///
-    /// When this method returns, [`member_state`](Self::member_state) shows the value at this node.
-    /// The other members have it a moment later, and so do members that join later.
+    /// On return, the value is visible locally through [`member_state`](Self::member_state). It
+    /// reaches the other members shortly afterwards, as well as any that join later.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -50,22 +50,21 @@ impl<T: Transport> Memberlist<T> {
         self.update_state(StateBatch::new().delete(key)).await
     }
 
-    /// Changes several keys of this node's member state at once. No reader sees only some of the
-    /// changes.
+    /// Atomically updates several keys in this node's member state. Readers see all of the changes
+    /// or none.
     ///
-    /// A small change does not wait for the frequent or large changes of other members. If several
-    /// hosts have just been lost, gossip can miss a reader, which then gets the change after its
-    /// next ping.
+    /// A small update isn't held up by other members' large or frequent ones. Just after several
+    /// hosts fail, gossip can miss a reader, which then catches up after its next ping.
     ///
     /// # Errors
-    /// Fails if a key, a value, this node's map or the maps of all members would be too large. Also
-    /// fails if this node uses only HashiCorp's format, or after shutdown. Then no key changes.
+    /// Fails if a key, a value, this node's map or all maps combined would exceed their size limit,
+    /// if this node uses only HashiCorp's format, or after shutdown. No keys change on failure.
     pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
         let updating = self.commands().ask(|reply| Command::UpdateState(batch, reply));
         updating.await.unwrap_or(Err(StateError::Closed))
     }
 
-    /// Waits until the members have this node's last change, but at most for `limit`.
+    /// Waits up to `limit` for this node's last change to reach the members.
     pub(super) async fn deliver_last_change(&self, limit: Duration) {
         // This node has never published a state.
         if self.member_state(self.name()).version() == 0 {
@@ -88,18 +87,18 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the current state of a live member, or of this node.
     ///
-    /// The state is empty if the member has published nothing, if its state has not arrived yet, or
-    /// if the name is not that of a live member. The call is cheap, and never waits for the node.
+    /// The state is empty if `name` isn't a live member, hasn't published anything, or its state
+    /// hasn't arrived yet. The call is cheap and never waits for the node.
     pub fn member_state(&self, name: &str) -> MemberState {
         self.inner.shared.hub.member_state(name)
     }
 
-    /// Watches the keys with a prefix, in the states of all live members and of this node.
+    /// Watches member state keys that start with `prefix`, on this node and all live members.
     ///
-    /// The first list is a snapshot: it has all current keys, and may be empty. Each later list has
-    /// the changes since the previous one. If a member leaves or dies, its keys are reported as
-    /// deleted. After a restart, the watch may report only the keys that differ;
-    /// [`member_changes`](Self::member_changes) shows each restart.
+    /// The watch first yields a snapshot of all current keys, which may be empty, and then lists of
+    /// changes. When a member leaves or dies, its keys are reported as deleted. When it restarts,
+    /// you may see only the keys that differ, so use [`member_changes`](Self::member_changes) to
+    /// detect restarts.
     ///
     /// A batch is never split between two lists. A slow reader skips versions, but always reaches
     /// the latest one.
@@ -124,13 +123,12 @@ impl<T: Transport> Memberlist<T> {
         StateWatch::new(self.inner.shared.hub.follow(), prefix.into())
     }
 
-    /// Returns the owner of a key, among the live members whose [state](Self::member_state) has the
-    /// key `flag`.
+    /// Returns the owner of `key` among the live members whose [state](Self::member_state) contains
+    /// `flag`.
     ///
-    /// Keys are divided evenly, by rendezvous hashing. If a member joins or goes, only its own keys
-    /// get another owner. Nodes with the same members and flags compute the same owner, on all
-    /// platforms and in all releases. Suspects keep their keys. Returns `None` if no member has the
-    /// flag.
+    /// Rendezvous hashing spreads keys evenly, and when a member joins or leaves, only its own keys
+    /// move. Nodes that see the same members and flags agree on the owner, across platforms and
+    /// releases. Suspect members keep their keys. Returns `None` if no member has the flag.
     ///
     /// Each call computes one hash for each member.
     /// [The manual](crate::guide::applications#a-sharded-service) has an example.
@@ -169,13 +167,12 @@ impl<T: Transport> Memberlist<T> {
         self.inner.shared.hub.placement(flag)
     }
 
-    /// Watches the [`placement`](Self::placement) of a flag, and combines a burst of changes into
-    /// one snapshot.
+    /// Watches the [`placement`](Self::placement) for `flag`, coalescing bursts of changes.
     ///
-    /// The first snapshot is ready at once. A new one follows if a member enters or leaves the
-    /// placement, restarts, or changes its address, zone or meta. The watch waits until 1 s has
-    /// passed without such a change, but at most 5 s. It yields nothing if the changes cancel each
-    /// other in that time. Suspicions cause no snapshot.
+    /// The first snapshot is available immediately. Another follows when a member enters or leaves
+    /// the placement, restarts, or changes its address, zone or metadata. Changes are debounced for
+    /// 1 s, with a maximum delay of 5 s, and nothing is reported if they cancel out. Suspicions
+    /// don't trigger a snapshot.
     pub fn watch_placement(&self, flag: impl Into<String>) -> PlacementWatch {
         PlacementWatch::new(self.inner.shared.hub.follow(), flag.into())
     }

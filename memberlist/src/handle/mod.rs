@@ -1,4 +1,4 @@
-//! The handle of a node, for applications. Each topic of its methods has a file.
+//! The application's handle to a node, with its methods grouped into one file per topic.
 //!
 //! Most methods either read the published view, or call the state machine through [`Commands`].
 
@@ -44,16 +44,15 @@ use crate::seeds::resolve::Resolver;
 
 macro_rules! handle {
     ($($default:tt)*) => {
-        /// A handle to a node: joins a cluster, lists its members and sends messages.
+        /// A handle to a running node, used to join a cluster, list members and send messages.
         ///
-        /// Clones are cheap, and all of them refer to the same node. The node runs on its own tasks
-        /// until [`shutdown`](Self::shutdown) is called or the last clone is dropped. Neither of
-        /// these sends a leave message, so call [`leave`](Self::leave) first. Otherwise the other
-        /// members report a failure.
+        /// Clones are cheap and refer to the same node, which runs in the background until you call
+        /// [`shutdown`](Self::shutdown) or drop the last clone. Neither sends a leave message, so
+        /// call [`leave`](Self::leave) first, or the other members will report this node as failed.
         ///
-        /// Methods that are not async, such as [`members`](Self::members), never wait for the node,
-        /// and may be called in a delegate. Futures may be dropped at any time. If the future of a
-        /// join is dropped, the node stops dialling.
+        /// Synchronous methods such as [`members`](Self::members) never wait for the node, so they
+        /// are safe to call from a delegate. You can drop any future at any time, although that
+        /// doesn't undo what it has already done. Dropping a join stops the dialling.
         ///
         /// ```
         /// use std::time::Duration;
@@ -104,10 +103,10 @@ pub(crate) struct Inner {
     pub(crate) turns: Turns,
     pub(crate) call_streams: CallStreams,
     pub(crate) join_permits: Semaphore,
-    /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an
-    /// earlier one that waits for room.
+    /// Held by the caller whose broadcast is next, so that a later broadcast can't overtake one
+    /// that is waiting for queue space.
     pub(crate) broadcast_turn: Mutex<()>,
-    /// Limits the time for which a shutdown waits for handlers.
+    /// Bounds how long shutdown waits for request handlers.
     pub(crate) last_leave_timeout: std::sync::Mutex<Duration>,
     pub(crate) resolver: Arc<Resolver>,
     /// Wakes the callers of `seed_results`.

@@ -1,4 +1,4 @@
-//! The methods that follow the members, or wait for them.
+//! Methods for watching and waiting for membership changes.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 impl<T: Transport> Memberlist<T> {
     /// Watches the live members.
     ///
-    /// Use it if you need the current list and not each event. It shows neither member state nor
-    /// quick restarts; see [`member_changes`](Self::member_changes) for those.
+    /// Use this when you need the current list rather than individual events. It doesn't report
+    /// member state or quick restarts; see [`member_changes`](Self::member_changes) for those.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -41,18 +41,18 @@ impl<T: Transport> Memberlist<T> {
         MemberWatch::new(&self.inner.shared.hub)
     }
 
-    /// Returns the changes of the set of live members that pass a filter. This node is a member
-    /// too.
+    /// Streams changes to the set of live members that match a filter, including this node.
     ///
-    /// Use it to keep one client or connection for each member. The stream starts with an insert
-    /// for each current member. A [restart](Member::run_id) is a removal and an insert, even if the
-    /// member was never declared dead.
+    /// Use this to maintain one client or connection per member. The stream starts with an insert
+    /// for each current member. A [restart](Member::run_id) appears as a removal followed by an
+    /// insert, even if the member was never declared dead.
     ///
-    /// The filter gets a member and its [state](Self::member_state), whenever one of them changes.
-    /// It runs in the task that reads the stream. For a slow reader, the changes of a member are
-    /// combined. The state of a new member is empty at first, so test for a key such as `ready`,
-    /// and not for its absence. A change of the state alone is not an update;
-    /// [`member_values`](Self::member_values) reports those.
+    /// The filter runs on the task that reads the stream, whenever a member or its
+    /// [state](Self::member_state) changes. A new member's state starts out empty, so test for the
+    /// presence of a key such as `ready` rather than its absence.
+    ///
+    /// If the reader falls behind, each member's changes are coalesced. A state change alone
+    /// doesn't produce an update; use [`member_values`](Self::member_values) for that.
     ///
     /// ```
     /// use memberlist::MemberChange;
@@ -79,11 +79,11 @@ impl<T: Transport> Memberlist<T> {
         MemberChanges::new(self.inner.shared.hub.follow(), filter)
     }
 
-    /// Returns the changes of a value that `derive` computes from each live member and its state.
+    /// Streams changes to a value that `derive` computes from each live member and its state.
     ///
-    /// The stream works like [`member_changes`](Self::member_changes), and omits the members for
-    /// which `derive` returns `None`. It reports an update only if the value differs from the last
-    /// one. A restart is a removal and an insert, even if the value is the same.
+    /// Works like [`member_changes`](Self::member_changes), omitting members for which `derive`
+    /// returns `None`. An update is reported only when the value changes, but a restart always
+    /// appears as a removal followed by an insert.
     ///
     /// ```
     /// use std::net::SocketAddr;
@@ -142,26 +142,27 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until other members have confirmed this node's list of live members.
     ///
-    /// Call it after a join, before you divide work among the members. Three members must have
-    /// exactly the same list, or all others in a smaller cluster. This node also loads their
-    /// [member state](Self::member_state) first. This usually takes a few round trips. Members that
-    /// join later change the list again, so [follow](Self::member_changes) it afterwards. If a node
-    /// [rejects](crate::Delegate::admit_alive) a member, the lists differ for good. They count as
-    /// equal after a comparison has changed neither, which takes a few seconds. While members keep
-    /// updating their meta, only the names must be the same, and the wait also takes a few seconds.
+    /// Call this after joining and before dividing work among the members. The view is settled once
+    /// three members (or all others in a smaller cluster) have exactly the same list, and this node
+    /// has loaded their [member state](Self::member_state). That usually takes a few round trips.
+    /// Later joins change the list again, so keep [watching](Self::member_changes) it.
     ///
-    /// A view counts as settled for a short time after its confirmation, also for a second wait.
-    /// So such a wait can end without a member that has just joined elsewhere. With the WAN preset,
-    /// that time is 3 s. Beside updates of meta, it is 12 s if each wait follows the last one
-    /// within 3 s. After a longer pause, a wait starts anew, and needs about seven round trips.
+    /// Two cases take a few seconds. If a node [rejects](crate::Delegate::admit_alive) a member,
+    /// the lists never match, so they count as equal once a comparison changes neither. While
+    /// members keep updating their metadata, only the names have to match.
     ///
-    /// Running joins must end first, so a silent seed can delay the result by
-    /// `protocol.stream_timeout`. In a cluster of up to four members, a member that hangs delays it
-    /// until the member is declared dead.
+    /// A confirmation stays valid for a short time, so a second call can miss a member that has
+    /// just joined elsewhere. With the WAN preset, this window is 3 s, or 12 s during metadata
+    /// updates if calls are within 3 s of each other. After a longer pause, the wait starts over
+    /// and takes about seven round trips.
     ///
-    /// Small maps of member state arrive first. The wait ends when this node has the versions that
-    /// its seed had at the join. So if the seed has just joined too, and still lacks some maps, the
-    /// wait can end without those maps.
+    /// Joins in progress must finish first, so an unresponsive seed can delay the result by
+    /// `protocol.stream_timeout`. In a cluster of up to four members, a hung member delays it until
+    /// that member is declared dead.
+    ///
+    /// Small member state maps arrive first. The call only waits for the versions that the seed had
+    /// at join time, so if the seed has just joined too, maps that it hadn't loaded yet may still
+    /// be missing.
     ///
     /// The node also settles if it has no room for a map or can't load one. Check
     /// [`health`](Self::health) to find out whether any are missing.
@@ -186,16 +187,15 @@ impl<T: Transport> Memberlist<T> {
         timeout(max_time, settling).await.unwrap_or_else(unsettled)
     }
 
-    /// Waits until the delegate has merged all states of other members that have arrived so far.
+    /// Waits until the delegate has merged every remote state received so far.
     ///
-    /// Call this method after [`join`](Self::join), before the application uses its shared data.
-    /// The state of the seed arrives during the join.
-    /// [`merge_remote_state`](crate::Delegate::merge_remote_state) is called for it in another
-    /// task, and may still run when `join` returns. If no state has arrived, this method returns at
-    /// once.
+    /// Call this after [`join`](Self::join) and before using your shared data. The seed's state
+    /// arrives during the join, but [`merge_remote_state`](crate::Delegate::merge_remote_state)
+    /// runs on another task and may not have finished when `join` returns. Returns immediately if
+    /// no state has arrived.
     ///
-    /// Do not wait for this method in a notification of the delegate: it returns only after the
-    /// notification has ended.
+    /// Don't block on this method in a delegate notification, because it waits for that
+    /// notification to return.
     ///
     /// # Errors
     /// Fails after shutdown.

@@ -9,7 +9,7 @@ use super::{Inner, Memberlist};
 
 macro_rules! weak_handle {
     ($($default:tt)*) => {
-        /// A handle that does not keep its node running: see [`Memberlist::downgrade`].
+        /// A handle that doesn't keep its node running, created by [`Memberlist::downgrade`].
         pub struct WeakMemberlist<T: Transport $($default)*> {
             pub(super) transport: Weak<T>,
             pub(super) inner: Weak<Inner>,

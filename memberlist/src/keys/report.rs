@@ -10,7 +10,7 @@ use memberlist_protocol::sorted::{SortedMap, SortedSet, collect_btree};
 use memberlist_protocol::{ExchangeError, NodeId, RunId, Shown};
 use memberlist_security::{Fingerprint, KeyInfo, KeySize, RandomnessError};
 
-/// A key in the keyring of a member.
+/// A key in a member's keyring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct HeldKey {
@@ -23,7 +23,7 @@ pub struct HeldKey {
     /// Whether the key is about to be removed. The member still decrypts with it, but cannot
     /// activate it until it is installed again.
     pub retired: bool,
-    /// The number of the last change of this key at the member: an install or a retirement.
+    /// The revision at which the member last installed or retired this key.
     pub(crate) revision: u64,
 }
 
@@ -51,39 +51,39 @@ impl From<KeyInfo> for HeldKey {
     }
 }
 
-/// The reason why a member did not carry out a key request.
+/// Why a key request failed on one member.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyFailure {
     /// The member could not be reached, or did not answer.
     #[error(transparent)]
     Exchange(#[from] ExchangeError),
-    /// The member rejected the request. The text is its reason.
+    /// The member rejected the request for the given reason.
     #[error("rejected: {0}")]
     Refused(String),
     /// The keyring was changed, by this request or an earlier one, but could not be saved.
     ///
-    /// A restart of the member undoes the change. The member saves the keyring with the next
-    /// request, once the file can be written again.
+    /// The change is lost if the member restarts. Once the file is writable again, the next request
+    /// saves it.
     #[error("the keyring was changed, but not saved: {0}")]
     NotSaved(String),
-    /// This node sends to the member in Go's format, which has no key requests.
+    /// This node talks to the member in Go's format, which doesn't support key requests.
     #[error("HashiCorp's format has no key requests; change the keyring at the member itself")]
     NotNative,
-    /// The member sent an invalid answer.
+    /// The member sent an invalid response.
     #[error("sent an invalid answer")]
     BadAnswer,
 }
 
-/// The answer of one member.
+/// One member's response to a key request.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct KeyAnswer {
     /// The address of the member.
     pub addr: SocketAddr,
-    /// The keys of the member after the request, the primary first, or the reason of the failure.
+    /// The member's keys after the request, primary key first, or why the request failed.
     pub result: Result<Vec<HeldKey>, KeyFailure>,
-    /// The process of the member, for which the revisions of the keys hold.
+    /// The member process that the key revisions belong to.
     pub(crate) run: Option<RunId>,
 }
 
@@ -118,22 +118,22 @@ pub struct KeyUse {
     pub primary_of: usize,
 }
 
-/// The answers of all members.
+/// The cluster-wide result of a key request.
 #[derive(Clone, PartialEq, Debug, Default)]
 #[non_exhaustive]
 pub struct KeyReport {
-    /// The answers by name, including this node's.
+    /// The responses by member name, including this node's.
     pub answers: BTreeMap<NodeId, KeyAnswer>,
-    /// Members that failed or left, by name, as long as they are remembered.
+    /// The members that failed or left and haven't been forgotten yet.
     ///
-    /// These members received no request. If their keys are removed in the meantime, the others
-    /// reject them when they return. An operator must then give them the current keyring.
+    /// These members weren't contacted. If their keys are removed while they are away, they are
+    /// rejected on their return until an operator gives them the current keyring.
     pub absent: Vec<NodeId>,
-    /// The members that any live member lists as failed. Each one keeps the keys of its last
-    /// contact from being removed. An activation leaves this list and the next one empty.
+    /// The members that any live member considers failed. Each blocks the removal of the keys it
+    /// had when last seen. An activation leaves this list and `unsaved` empty.
     pub failed: Vec<NodeId>,
-    /// The members that have no keyring file, or cannot write it. A restart undoes their changes.
-    /// Members of earlier releases do not report this.
+    /// The members without a writable keyring file, which lose their changes on restart. Older
+    /// releases don't report this.
     pub unsaved: Vec<NodeId>,
     /// The members that have left within `reconnect_timeout`, by default a day. After a removal
     /// without a [grace period](crate::Keys::with_grace), they need a current keyring to return.
@@ -145,21 +145,21 @@ pub struct KeyReport {
     ///
     /// A file is stale if it contains a removed key, or if its first key is in a grace period.
     pub stale: Vec<NodeId>,
-    /// Why an automatic rotation or removal is overdue. The text names the members that block it.
+    /// Why an automatic rotation or removal is overdue, including which members are blocking it.
     pub overdue: Option<String>,
-    /// Whether a rotation has finished an earlier one, and so has made no new key. Repeat the
-    /// rotation to get one.
+    /// Whether the call resumed an earlier rotation instead of generating a key. Rotate again to
+    /// get a new one.
     pub resumed: bool,
-    /// The keys that [given-up](crate::Keys::give_up) members may have, each with these members.
-    /// Such a key admits them until it is removed.
+    /// Maps each key to the [given-up](crate::Keys::give_up) members that may hold it. They can
+    /// rejoin until that key is removed.
     pub still_admit: BTreeMap<Fingerprint, Vec<NodeId>>,
-    /// The [join keys](crate::Encryption::join_keys), each with the members that have it. The
-    /// answers show a join key only at a member that encrypts with it.
+    /// Maps each [join key](crate::Encryption::join_keys) to the members that hold it. `answers`
+    /// only includes a join key for members that encrypt with it.
     pub join_keys: BTreeMap<Fingerprint, Vec<NodeId>>,
-    /// Whether all live members have the same join key. No removal then waits for absent members,
-    /// and none locks out a host with that key.
+    /// Whether all live members share a join key. If so, removals don't wait for absent members,
+    /// and never lock out a host with that key.
     pub has_common_join_key: bool,
-    /// Advice for the case that this node is locked out, and not the failed members.
+    /// Advice for when it is this node, rather than the failed members, that is locked out.
     pub(crate) own_lockout: Option<String>,
 }
 
@@ -174,7 +174,7 @@ impl KeyReport {
         self.answers.iter().filter_map(|(id, answer)| Some((id, answer.result.as_ref().err()?)))
     }
 
-    /// Returns the keys of the cluster, with the number of members that have them.
+    /// Returns every key in the cluster, and how many members hold it.
     pub fn keys(&self) -> BTreeMap<Fingerprint, KeyUse> {
         let mut keys: BTreeMap<Fingerprint, KeyUse> = BTreeMap::new();
         for held in self.answers.values().flat_map(|answer| answer.result.iter().flatten()) {
@@ -234,7 +234,7 @@ impl KeyReport {
     }
 }
 
-/// The reason why a step was not taken, or a rotation did not finish.
+/// An error from a key rotation or one of its steps.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeysError {
@@ -254,7 +254,7 @@ pub enum KeysError {
         key: Fingerprint,
         /// The members that would be cut off.
         members: BTreeSet<NodeId>,
-        /// The answers of all members.
+        /// Every member's response.
         report: Box<KeyReport>,
     },
     /// Some members did not carry out a request. Earlier steps stay in effect, and no member was
@@ -263,13 +263,13 @@ pub enum KeysError {
     Incomplete {
         /// The step at which the rotation stopped.
         step: &'static str,
-        /// The answers of all members.
+        /// Every member's response.
         report: Box<KeyReport>,
     },
-    /// The keys of the cluster kept changing, because another member rotates them too.
+    /// The cluster's keys kept changing because another member is also rotating them.
     ///
-    /// No member was cut off. Earlier steps stay in effect. Repeat the rotation when the other one
-    /// has ended.
+    /// Completed steps remain in effect, and no member was cut off. Retry once the other rotation
+    /// has finished.
     #[error(
         "the keys of the cluster keep changing; another member may rotate them, so retry when it has finished"
     )]
@@ -277,13 +277,13 @@ pub enum KeysError {
     /// This node is leaving the cluster or has left it, so its list of members is outdated.
     #[error("this node has left the cluster; use one of its members, or join again")]
     Left,
-    /// The system returned no random numbers for a new key.
+    /// The system's random number generator failed to generate a key.
     #[error(transparent)]
     Randomness(#[from] RandomnessError),
     /// An old key was kept, because [failed members](KeyReport::failed) or seeds may have no newer
     /// one.
     ///
-    /// They get the primary key when they return. Then repeat the step. If they are gone for good,
+    /// Retry once they have returned and received the primary key. If they are gone for good,
     /// [give them up](crate::Keys::give_up). If the key is stolen, use
     /// [`forced`](crate::Keys::forced).
     ///
@@ -303,14 +303,13 @@ pub enum KeysError {
         key: Fingerprint,
         /// The seeds at which no live member answers, except those that are failed members.
         seeds: Vec<String>,
-        /// The answers of all members.
+        /// Every member's response.
         report: Box<KeyReport>,
     },
     /// No failed member or unreachable seed has this name, so no host was given up.
     #[error("{} is not a failed member or an unreachable seed; the error of the rotation names them", Shown(.0))]
     NotFailed(String),
-    /// This node has only a key that the cluster has removed, so it is locked out. Nothing has
-    /// changed.
+    /// This node is locked out because the cluster has removed its only key. Nothing was changed.
     #[error(
         "the cluster has removed this node's key {key}{}. Copy the keyring file of a current member to this node, or use \
          the key again with `keys install`",
@@ -328,8 +327,8 @@ pub enum KeysError {
          replace the join key in the file, and then run `keys activate NEW --force` (`Keys::forced`)"
     )]
     JoinKey(Fingerprint),
-    /// The exclusion of a host has cancelled the rotation. The members drop the new key, since that
-    /// host may have it.
+    /// The rotation was cancelled because a host was excluded. Members discard the new key, since
+    /// that host may have it.
     #[error(
         "the exclusion of a host has cancelled the rotation, because that host may have the new key; rotate to another key"
     )]

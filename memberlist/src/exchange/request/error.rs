@@ -1,4 +1,4 @@
-//! The errors of a request.
+//! Request errors.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use memberlist_protocol::ExchangeError;
 
 use crate::error::Closed;
 
-/// The reason why a [request](crate::Memberlist::request) has no answer.
+/// An error returned by [`request`](crate::Memberlist::request).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
     /// No live member has that name.
     #[error("{0:?} is not a live member")]
     NotAMember(String),
-    /// The payload is longer than a request may be.
+    /// The payload exceeds the request size limit.
     #[error("the request has {len} bytes; the limit is {limit}")]
     TooLarge {
         /// The length of the payload in bytes.
@@ -25,20 +25,20 @@ pub enum RequestError {
     /// request.
     #[error("the request was not delivered: {0}")]
     NotDelivered(ExchangeError),
-    /// The member is shutting down, its application reads no requests, or its release does not
-    /// support them.
+    /// The member is shutting down, isn't reading requests, or runs a release that doesn't support
+    /// them.
     #[error(
         "the member has no handler for requests; it is shutting down, or was started without `Builder::requests`"
     )]
     NoHandler,
-    /// The handler has dropped the request without an answer.
+    /// The handler dropped the request without responding.
     #[error("the member's handler dropped the request without an answer")]
     Dropped,
-    /// The request was sent, but no answer arrived in this time.
+    /// The request was sent, but timed out waiting for a response.
     #[error("no answer to the request within {0:?}")]
     Timeout(Duration),
-    /// The request was sent, but the stream broke or the member was declared dead before the
-    /// answer.
+    /// The request was sent, but the stream broke or the member was declared dead before it
+    /// responded.
     #[error("the request was interrupted before its answer: {0}")]
     Interrupted(ExchangeError),
     /// This node was shut down.
@@ -47,8 +47,7 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Returns whether the handler may have received the request. If not, a repetition cannot have
-    /// a second effect.
+    /// Returns whether the handler may have received the request. If not, it is safe to retry.
     pub fn may_be_delivered(&self) -> bool {
         matches!(self, Self::Dropped | Self::Timeout(_) | Self::Interrupted(_) | Self::Closed(_))
     }

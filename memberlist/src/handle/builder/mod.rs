@@ -52,7 +52,7 @@ use crate::seeds::address::split_lists;
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
 
-/// The number of commands that are queued for the node's task. Callers wait when the queue is full.
+/// The capacity of the node's command queue. Callers wait when it is full.
 const COMMAND_CAPACITY: usize = 256;
 
 /// Returns the driver's future, the only task that depends on the type of the transport.
@@ -94,7 +94,7 @@ impl fmt::Debug for Builder {
 }
 
 impl Builder {
-    /// Creates a builder with these settings, and without a delegate.
+    /// Creates a builder with the given config and no delegate.
     pub fn new(config: Config) -> Self {
         Self {
             config,
@@ -105,17 +105,17 @@ impl Builder {
         }
     }
 
-    /// Returns the settings, so that the caller can change them before the start.
+    /// Returns the config, so that you can modify it before starting the node.
     pub fn config(&mut self) -> &mut Config {
         &mut self.config
     }
 
-    /// Sets the callbacks of the application.
+    /// Sets the application's callbacks.
     pub fn delegate(self, delegate: impl Delegate) -> Self {
         self.shared_delegate(Arc::new(delegate))
     }
 
-    /// Works like [`delegate`](Self::delegate), for a value that the application also keeps.
+    /// Like [`delegate`](Self::delegate), but lets you keep a reference to the delegate.
     ///
     /// Pass `delegate.clone()` for an `Arc` of your own type.
     pub fn shared_delegate(mut self, delegate: Arc<dyn Delegate>) -> Self {
@@ -124,27 +124,27 @@ impl Builder {
         self
     }
 
-    /// Creates a queue for user messages. The delegate then receives no messages.
+    /// Delivers user messages to a queue instead of the delegate.
     ///
     /// Read the queue with [`Messages::next`]. When [`Config::message_capacity`] messages are
     /// queued, messages from packets are dropped and counted, and messages from streams wait.
     ///
-    /// This call reads `message_capacity` at once. A later change through [`config`](Self::config)
-    /// does not resize the queue.
+    /// The capacity is fixed by this call, so changing `message_capacity` through
+    /// [`config`](Self::config) afterwards won't resize the queue.
     pub fn messages(mut self) -> (Self, Messages) {
         let (sender, receiver) = mpsc::channel(queue_capacity(&self.config));
         self.messages = Some(sender);
         (self, Messages(receiver))
     }
 
-    /// Creates a queue for the [requests](Memberlist::request) of other members.
+    /// Creates a queue for incoming [requests](Memberlist::request).
     ///
     /// Read the queue with [`IncomingRequests::next`]. When [`Config::message_capacity`] requests
     /// are queued, further ones wait until their timeout. Without the queue, or after it is
     /// dropped, senders get [`RequestError::NoHandler`](crate::RequestError::NoHandler).
     ///
-    /// This call reads `message_capacity` at once. A later change through [`config`](Self::config)
-    /// does not resize the queue.
+    /// The capacity is fixed by this call, so changing `message_capacity` through
+    /// [`config`](Self::config) afterwards won't resize the queue.
     pub fn requests(mut self) -> (Self, IncomingRequests) {
         let (handler, requests) = Handler::new(queue_capacity(&self.config));
         self.handler = handler;
@@ -157,7 +157,7 @@ impl Builder {
     /// [`max_packet_bytes`](memberlist_protocol::Config::max_packet_bytes) and by the transport.
     ///
     /// # Errors
-    /// Fails if a setting cannot be used. Then the transport is dropped.
+    /// Fails if the config is invalid, in which case the transport is dropped.
     pub async fn start<T: Transport>(self, transport: T) -> Result<Memberlist<T>, StartError> {
         let transport = Arc::new(transport);
         let sender = Arc::clone(&transport);
@@ -311,10 +311,10 @@ fn start_notifying(
 impl Builder {
     /// Starts the node on UDP and TCP at this address, as [`Memberlist::bind`] does.
     ///
-    /// A host name instead of an IP address blocks this thread until it is resolved.
+    /// If `addr` is a host name, resolving it blocks the calling thread.
     ///
     /// # Errors
-    /// Fails if the address or a setting cannot be used.
+    /// Fails if the address can't be bound or the config is invalid.
     pub async fn bind(self, addr: impl ToSocketAddrs) -> Result<Memberlist, StartError> {
         let mut bound = Err(memberlist_transport_net::BindError::NoBindAddress);
         for addr in addr.to_socket_addrs().map_err(StartError::BindAddress)? {
@@ -382,8 +382,8 @@ fn rng_for(transport: &dyn DynTransport) -> Result<StdRng, StartError> {
 
 /// Asks the delegate for the decisions that the state machine needs.
 ///
-/// A peer may be able to make the delegate panic, and this must not end the node. So a panic counts
-/// as a rejection, or as an empty result.
+/// A panic counts as a rejection or an empty result, because a peer that can make the delegate
+/// panic must not be able to stop the node.
 struct Decisions {
     delegate: Arc<dyn Delegate>,
     /// Whether the transport's streams show the exit of a process.

@@ -1,7 +1,7 @@
 //! Joins the seeds whenever the node is alone, and checks them periodically while it has members.
 //!
-//! The node may start before the other members, or before the host names of the seeds resolve. So
-//! it retries:
+//! The node may start before the other members, or before its seeds' host names resolve, so it
+//! retries:
 //!
 //! - One attempt runs at a time. The backoff between two attempts grows from [`FIRST_BACKOFF`] to
 //!   [`Config::seed_retry_interval`](crate::Config::seed_retry_interval).
@@ -37,9 +37,9 @@ use crate::keys::Seeds;
 use crate::log::macros::{debug, info, warn};
 use crate::seeds::resolve::Resolver;
 
-/// The backoff after the first attempt. Each further backoff is twice as long.
+/// The initial backoff, which doubles with each attempt.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// The longest time for which unreachable seeds cause no warning and no finding.
+/// How long seeds can be unreachable before that causes a warning and a health finding.
 const MAX_QUIET_TIME: Duration = Duration::from_secs(30);
 /// The interval at which a running attempt looks for a rejection. Until then, another seed can
 /// admit this node.
@@ -123,7 +123,7 @@ async fn resolve_all(
     (peers, unresolved)
 }
 
-/// Returns the addresses of a seed. Of a service, only the preferred targets that resolve count.
+/// Resolves a seed. For a service, only the preferred targets that resolve are used.
 fn resolve<'a>(
     resolver: &'a Resolver,
     hub: &'a Hub,
@@ -193,8 +193,8 @@ async fn join_while_alone(
     }
 }
 
-/// Waits until the application has no handle left. A silent seed can delay an attempt for long, and
-/// this must not keep the node's port in use.
+/// Waits until the application has dropped its last handle, so that an attempt stuck on an
+/// unresponsive seed doesn't keep the port in use.
 async fn abandoned(inner: &Arc<Inner>) {
     while Arc::strong_count(inner) > 1 {
         sleep(HANDLE_CHECK_INTERVAL).await;

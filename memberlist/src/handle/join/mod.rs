@@ -1,11 +1,10 @@
 //! Joins a cluster through seeds: when the application calls `join`, or automatically in
 //! [`bootstrap`].
 //!
-//! A host name may resolve to the addresses of all members of a large cluster, and each contact
-//! transfers the whole state. So only a few addresses are contacted at first. The answers list the
-//! members of the cluster, whose addresses are then skipped. The remaining addresses are contacted
-//! until several answers in a row come from known members. Nodes that start at the same time may
-//! have formed several clusters, and these contacts merge them.
+//! A host name may resolve to every member of a large cluster, and each contact transfers the whole
+//! state. We therefore start with a few addresses, and skip the members listed in their responses.
+//! Nodes that start together may have formed separate clusters, so to merge those we keep
+//! contacting the remaining addresses until several consecutive responses come from known members.
 
 mod bootstrap;
 mod failure;
@@ -33,10 +32,10 @@ use crate::seeds::address::{JoinAddress, split_lists};
 use crate::seeds::resolve::Resolver;
 use crate::seeds::target::Target;
 
-/// The number of addresses of one name that are contacted at the same time.
+/// How many addresses are contacted concurrently per host name.
 const CONTACTS_AT_ONCE: usize = 3;
-/// If no address answers within this time, [`CONTACTS_AT_ONCE`] more are contacted. So silent
-/// addresses delay a join only a little.
+/// How long to wait for a response before trying [`CONTACTS_AT_ONCE`] more addresses, so that
+/// unresponsive ones delay a join only briefly.
 const MAX_SILENCE: Duration = Duration::from_millis(500);
 
 /// A parsed seed. If it names a service, the SRV records are already resolved to targets.
@@ -56,7 +55,7 @@ async fn read_seed(resolver: &Resolver, seed: &str, default_port: u16) -> Result
     }
 }
 
-/// A contact with one address that has ended.
+/// A completed contact with one address.
 struct Contact {
     attempt: Attempt,
     /// Whether this node knew the answering member before the contact.
@@ -164,10 +163,9 @@ impl Inner {
 
     /// Joins through the addresses of one name, in this order.
     ///
-    /// After a member has answered, addresses of known members are skipped. This does not skip all
-    /// known members: behind NAT, or with both IPv4 and IPv6, a member may advertise an address
-    /// that the name does not have. So the join also ends when the last [`CONTACTS_AT_ONCE`]
-    /// answers came from members that were already known.
+    /// Once a member responds, known members' addresses are skipped. A dual-stack member or one
+    /// behind NAT may advertise an address that the name doesn't resolve to, so the join also ends
+    /// after [`CONTACTS_AT_ONCE`] consecutive responses from known members.
     async fn join_any(
         &self,
         addrs: Vec<SocketAddr>,
