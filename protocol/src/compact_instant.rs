@@ -1,5 +1,4 @@
-//! A point in time in 8 bytes, for the records that exist once for each member. An `Instant`
-//! needs 16.
+//! An 8-byte timestamp for per-member records, where an `Instant` would take 16.
 
 use std::num::NonZeroU64;
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! Reads and writes settings files (cargo feature `serde`).
+//! Reads and writes configuration files (cargo feature `serde`).
 //!
 //! Durations have units, such as `200ms`. The code is written by hand instead of derived, for three
 //! reasons:

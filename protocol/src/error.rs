@@ -1,4 +1,4 @@
-//! The errors of the crate, one type for each operation.
+//! Error types, one per operation.
 
 use std::fmt;
 use std::time::Duration;

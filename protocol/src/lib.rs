@@ -1,9 +1,9 @@
 //! SWIM with the Lifeguard extensions, as a state machine.
 //!
-//! This crate decides which members are alive. It has no sockets, clock, threads or global
-//! randomness. [`Membership`] takes packets, stream contents and the time. It returns packets,
-//! stream requests, events and the time of its next wake-up. So a seed replays a run exactly, and
-//! one thread can simulate a thousand nodes.
+//! This crate decides which members are alive, without using sockets, clocks, threads or global
+//! randomness. You feed [`Membership`] packets, stream contents and the current time, and it
+//! returns packets, stream requests, events and its next wake-up time. A run is therefore exactly
+//! reproducible from its seed, and one thread can simulate a thousand nodes.
 //!
 //! Applications normally use the `memberlist` crate, which runs this state machine over a
 //! transport.
@@ -13,8 +13,7 @@
 //! - [`message`]: the messages of the protocol. [`wire`]: their encodings.
 //! - [`Stats`]: all counters, including each drop with its [reason](DropReason).
 //!
-//! Items that this reference hides are shared by the crates of this library. They can change in any
-//! release.
+//! Hidden items are internal to this library's crates, and can change in any release.
 //!
 //! # Trust
 //!

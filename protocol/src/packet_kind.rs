@@ -1,4 +1,4 @@
-//! The purposes of packets, which counters distinguish.
+//! Classifies packets by purpose, for the counters.
 
 use crate::names::{self, named_enum};
 

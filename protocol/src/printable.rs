@@ -1,8 +1,7 @@
 //! Makes text from peers safe to print.
 //!
-//! Names and reasons from peers can be any UTF-8. Escaped text stays on its line and keeps its
-//! order. So a peer can neither forge a line of a log or an explanation, nor control a terminal,
-//! nor reverse the text.
+//! Names and reasons from peers can be arbitrary UTF-8. Escaping them stops a peer from forging
+//! lines in a log or explanation, controlling the terminal, or reversing the text direction.
 
 use std::fmt::{self, Write};
 

@@ -1,12 +1,11 @@
-//! Key requests and their answers, as they are sent on a stream.
+//! Key requests and responses, with replay protection.
 //!
-//! A captured request could be sent again as long as its key exists. So each side proves that it is
-//! present, by repeating random bytes of the other side:
-//!
-//! 1. The asking side sends a greeting with its random bytes.
-//! 2. The answering side returns them, with a challenge of its own.
-//! 3. The request repeats the challenge and names its receiver.
-//! 4. The answer repeats the greeting.
+//! A captured request could be replayed for as long as its key exists, so each side proves
+//! freshness by echoing the other's nonce:
+//! 1. The requester sends a greeting with its nonce.
+//! 2. The responder echoes it and adds its own challenge.
+//! 3. The request echoes the challenge and identifies its recipient.
+//! 4. The response echoes the greeting.
 
 use super::{HeldKey, KeyId, MAX_KEYS};
 use crate::node::NodeId;

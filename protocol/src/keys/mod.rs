@@ -1,11 +1,11 @@
 //! Key requests between members, and the steps of a key rotation (`docs/WIRE.md`).
 //!
-//! Keys are opaque bytes here. The driver has the keyrings and the encryption, and accepts key
+//! Keys are opaque bytes here. The driver owns the keyrings, handles encryption, and accepts key
 //! requests over encrypted streams only.
 //!
 //! - [`KeyRequest`]: what a member is asked to do with its keyring.
 //! - [`Asking`] and [`Answering`]: the two sides of a request. They prove to each other that no
-//!   message is a repeated recording of an earlier one.
+//!   message is a replay.
 //! - [`Rotation`]: decides the next step from the keys that all members have reported.
 
 mod message;

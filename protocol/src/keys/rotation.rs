@@ -1,17 +1,16 @@
 //! Decides the next step of a rotation from the keys that every member has reported.
 //!
-//! No node sees all members at one moment. Other rotations may run at the same time, and requests
-//! of an abandoned rotation may still arrive. So the node lists the keys twice in a row before
-//! these steps:
+//! No node has a consistent snapshot of the cluster: rotations may run concurrently, and requests
+//! from an abandoned one may still arrive. The node therefore lists the keys twice before acting:
 //!
 //! - It activates a key only if both lists have it at every member, not retired, with the same
 //!   revision.
 //! - It removes a key only if both lists have it retired with the same revision, or missing.
 //!
-//! Then there was a moment between the two lists at which every member had its key in this state.
-//! Each member takes the step only if its key still has that revision.
+//! If the lists agree, there was a moment between them when the key was in that state on every
+//! member. Each member applies the step only if the revision is still unchanged.
 //!
-//! So every member has the primary keys of all others, if the members received the requests. Proof:
+//! As long as the requests arrive, every member thus holds every other member's primary key. Proof:
 //! suppose that one member encrypts with a key Y, and that another member has removed Y. Let `a` be
 //! the moment before the activation, and `r` the moment before the removal.
 //!

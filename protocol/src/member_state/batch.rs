@@ -1,4 +1,4 @@
-//! Changes of this node's own map, and their errors.
+//! Batched writes to this node's map, and their errors.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! The storage of a map: entries in their wire encoding, in immutable chunks of about 4 KiB.
+//! Compact map storage that can be read without a lock.
 //!
-//! An entry needs only a few bytes beside its key and value. A change copies one chunk, so readers
-//! can keep earlier versions without a lock.
+//! Entries are kept wire-encoded in immutable chunks of about 4 KiB, with only a few bytes of
+//! overhead each. A write copies one chunk, so readers can hold on to earlier versions.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -1,12 +1,11 @@
-//! Member state as a value: a sorted map with a version. `membership::member_state` replicates it.
+//! Member state as a versioned, sorted map, which `membership::member_state` replicates.
 //!
-//! The owner numbers its batches, and each entry has the number of its last change. A deleted key
-//! stays as an entry without a value. So the entries above a version are exactly the changes since
-//! this version.
+//! Replication needs the exact changes since any version. The owner therefore numbers its batches,
+//! each entry records the batch that last changed it, and deleted keys remain as tombstones.
 //!
-//! Deleted keys may use a quarter of a map's size. Above that they are removed, and the map's
-//! *floor* rises. A reader with a version below the floor gets the whole map. So no deleted key
-//! returns, and no clock is needed.
+//! Once tombstones exceed a quarter of a map's size, they are purged and the map's *floor* rises. A
+//! reader whose version is below the floor receives the whole map, which keeps deleted keys from
+//! reappearing without relying on clocks.
 
 mod batch;
 mod chunk;

@@ -1,4 +1,4 @@
-//! Decisions of the application.
+//! Hooks for application decisions.
 
 use std::sync::Arc;
 

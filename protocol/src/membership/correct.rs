@@ -1,8 +1,7 @@
-//! Records that only their member can correct.
+//! Asks a member to correct a disputed record about itself.
 //!
-//! Only a member raises its own incarnation. So a node with a disputed record *shows* it to the
-//! member, and the member *answers the claim* with a refutation, its announcement or its leave
-//! message.
+//! Only a member can raise its own incarnation, so other nodes *show* it the record, and it
+//! *answers the claim* with a refutation, its announcement or its leave message.
 //!
 //! | disputed record | the member's answer |
 //! |---|---|
@@ -11,8 +10,8 @@
 //! | Its record has no extensions. | the complete announcement |
 //! | Another record, or a map, has another run id. | a higher incarnation |
 //!
-//! A node that has left shows no records. Whatever a received packet causes here has a limited
-//! rate, because the answer is longer than the packet, and the sender's address can be forged.
+//! A node that has left doesn't show records. Anything triggered by a received packet is rate
+//! limited, because the response is larger than the packet and the source address can be spoofed.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! The state that callers can read.
+//! Read-only accessors.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Pacing: limits for rates, and backoff.
+//! Rate limiting and backoff.
 
 use std::time::{Duration, Instant};
 

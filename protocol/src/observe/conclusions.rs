@@ -1,12 +1,12 @@
-//! Conclusions from the history of probes and streams.
+//! Diagnoses failures from the probe and stream history.
 //!
 //! Each [`Finding`] rests on something that this node has observed, or that a named member has
 //! reported.
 //!
-//! - A packet from a member that answers none of this node's packets means a route that is cut in
-//!   one direction.
-//! - An answer through a relay, or over a stream only, shows which part of the route is cut.
-//! - One lost packet is no evidence. Neither is anything that happened before the failure began.
+//! - If a member's packets arrive but it never responds to ours, the route is broken in one
+//!   direction.
+//! - A response that only arrives through a relay or over a stream shows which part is broken.
+//! - A single lost packet isn't evidence, nor is anything from before the failure began.
 //!
 //! | observation | conclusion |
 //! |---|---|

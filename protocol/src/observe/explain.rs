@@ -1,7 +1,7 @@
 //! Explains why a member is in its state, and why this node is degraded.
 //!
-//! - A request changes no protocol state.
-//! - Texts that a peer has chosen are written with [`Shown`], so that a name cannot forge a line.
+//! - Asking never changes protocol state.
+//! - Peer-supplied text is escaped with [`Shown`], so that a name can't forge a line.
 
 use std::fmt;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Writes the health of a node (cargo feature `serde`).
+//! Serializes a node's health (cargo feature `serde`).
 
 use serde::{Serialize, Serializer};
 

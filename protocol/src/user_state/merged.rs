@@ -1,4 +1,4 @@
-//! Stores which state this node has merged last from each peer.
+//! Remembers the last state merged from each peer.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,10 +1,9 @@
-//! Exchanges the applications' states, if they have changed (`docs/WIRE.md`).
+//! Exchanges application state only when it has changed (`docs/WIRE.md`).
 //!
-//! A push/pull transfers the application's state together with the members. Delta syncs compare
-//! digests of the members instead, and this module does the same with the application's state. Each
-//! side sends the digest of its state. It sends the state itself only if the peer has neither
-//! merged it already nor has an equal state. If nothing has changed, an exchange has two short
-//! messages.
+//! A push/pull transfers application state along with the members. This module avoids that cost
+//! with digests, as delta sync does for members. Each side sends a digest, followed by the state
+//! only if the peer has neither merged it nor holds an equal one. If nothing has changed, the
+//! exchange takes two short messages.
 //!
 //! The side that starts an exchange has a [`Request`], and the other side creates a [`Reply`]. Both
 //! contain the bodies to send. The driver carries them over one stream, and keeps the last merged
@@ -28,14 +27,14 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Invariant: the stored digest of a peer belongs to the last state of the peer that this node's
-//! application received. This node computes the digest itself. If the application could not receive
-//! a state, no digest is stored, and the state arrives again.
+//! A peer's stored digest is computed locally, and always matches the last state that the
+//! application received from it. If delivery fails, no digest is stored, so the state is sent
+//! again.
 //!
 //! Two states with the same digest count as equal. If a changed state has the digest of the former
 //! one, the change is only noticed at the next change or full push/pull. The key of the digest is
 //! public, so a peer that controls the content may be able to construct such a pair. The digest is
-//! no signature.
+//! not a signature.
 
 mod merged;
 mod message;

@@ -1,4 +1,4 @@
-//! Checks of names and addresses, for both wire formats.
+//! Validates names and addresses in both wire formats.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 

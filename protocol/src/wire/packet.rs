@@ -1,8 +1,8 @@
 //! Packets in either format, each with as many messages as fit.
 //!
-//! A packet is written into the caller's buffer. Space for the outer layers stays free, so that it
-//! can be sealed in place. Received messages borrow from the packet, or from the memory of the
-//! reader. So neither direction allocates once the buffers have grown.
+//! Neither encoding nor decoding allocates once the buffers have grown. Packets are written into
+//! the caller's buffer, leaving room for the outer layers so that they can be encrypted in place.
+//! Decoded messages borrow from the packet or the reader's buffer.
 
 use std::cell::RefCell;
 

@@ -10,8 +10,8 @@
 //!    itself ([`Records`]).
 //! 4. The other node sends the requested records ([`Records`]).
 //!
-//! The bytes may come from anyone. Lengths allocate no memory beyond the received bytes, and
-//! numbers out of range are errors.
+//! The input is untrusted: a length field never allocates more than was received, and out-of-range
+//! numbers are errors.
 
 use super::native::{self, LengthError};
 use super::stream::{Held, RemoteRecord, SnapshotRecord, StreamLimits, extended_record};

@@ -1,20 +1,17 @@
-//! Crash detection through closed streams. A crash is known to all members in about half a second.
+//! Detects crashes from closed streams, so that all members know within about half a second.
 //!
-//! When a process exits, its kernel closes its sockets. So each member keeps an idle stream to the
-//! next members of a ring (see `watch`). A stream that the kernel closes is only a hint, since a
-//! proxy or a restart closes streams too. The member then starts an inquiry (see `inquiry`), and
-//! other members help as witnesses (see `witness`). They declare the member dead only if all of
-//! this holds:
-//!
-//! - The stream was closed, without a goodbye and not reset. Firewalls reset streams of live
-//!   members.
-//! - The member's port refuses connections, at the start and at the end of the inquiry, from this
-//!   node and from two witnesses.
-//! - The member answers none of their pings within [`crash_window`](crate::Config::crash_window).
+//! The kernel closes a process's sockets when it exits, so each member keeps idle streams to its
+//! successors on a ring (see `watch`). Proxies and restarts close streams too, which makes a close
+//! only a hint. It starts an `inquiry`, in which other members act as witnesses (see `witness`).
+//! The member is declared dead only if all of the following hold:
+//! - The stream closed without a goodbye. Resets don't count, as firewalls reset live streams.
+//! - Its port refuses connections from this node and two witnesses, at both the start and the end
+//!   of the inquiry.
+//! - It answers none of their pings within [`crash_window`](crate::Config::crash_window).
 //!
 //! If only the witnesses are missing, the member becomes suspect. In all other cases, ordinary
-//! probes decide. A live member whose stream has closed also reports at once that it is alive. This
-//! report passes firewalls that let nothing in.
+//! probes decide. A live member whose stream has closed also reports immediately that it is alive,
+//! which works even if a firewall blocks all inbound traffic.
 //!
 //! Only members with [`Capability::ShowsCrashes`] take part. The others receive an ordinary death.
 //!

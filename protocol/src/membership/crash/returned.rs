@@ -1,8 +1,8 @@
-//! The return of a crashed process that starts again at its address and joins nobody.
+//! Brings back a crashed process that restarts at the same address without joining.
 //!
-//! Before its death is known, other members ping such a process, and it then requests their state
-//! (see `rediscover`). A crash is known so soon that these pings would not come. So the member that
-//! has declared the death continues to ping the process for a while.
+//! Such a process normally finds the cluster when a member pings it (see `rediscover`), but crash
+//! detection declares it dead before those pings are sent. The member that declared the death
+//! therefore keeps pinging it for a while.
 
 use std::time::{Duration, Instant};
 

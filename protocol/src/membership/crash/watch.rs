@@ -1,14 +1,13 @@
-//! Which members a node watches, and the idle streams to them.
+//! Chooses which members to watch for crashes, and keeps idle streams to them.
 //!
-//! The names of all members form a ring, in the order of their hashes. A node keeps a stream to
-//! each of the next three members, so three others keep one to it, and six members see each crash.
-//! The ring is computed 400 ms after a change. It waits while the number of members changes
-//! quickly, as in a join burst, so that few unneeded streams are opened. With a mesh, it also waits
-//! for the first partners, because the connections of the join are released then. The third stream
-//! then goes to the next member on the mesh's second ring that has no stream yet. In most cases,
-//! that member is a partner.
+//! Members form a ring ordered by name hash. Each node opens streams to its three successors and
+//! accepts three from its predecessors, so six members see every crash. Until a new member's
+//! streams are open, only probes can detect its crash.
 //!
-//! Until the streams to a new member are open, only probes find its crash.
+//! The ring is recomputed 400 ms after a change. To avoid needless streams, this is deferred while
+//! the cluster size is changing quickly, as in a join burst. With a mesh, it also waits for the
+//! first partners, because that is when the join's connections are released. The third stream then
+//! goes to the next member without one on the mesh's second ring, which is usually a partner.
 
 use std::time::{Duration, Instant};
 

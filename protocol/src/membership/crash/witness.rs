@@ -1,4 +1,4 @@
-//! Checks for other members, and their reports.
+//! Checks suspected crashes for other members, and handles witness reports.
 
 use std::time::Instant;
 

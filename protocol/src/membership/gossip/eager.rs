@@ -1,22 +1,22 @@
-//! Eager gossip: new updates are sent at once, and each member whose table changes forwards them at
-//! once.
+//! Eager gossip: spreads new updates without waiting for the next tick.
 //!
-//! An eager round sends all new updates to `gossip_nodes` live members. Rounds follow each other
-//! every `eager_gossip_spacing` while there are new updates. An update stops being new after `e`
-//! transmissions. Gossip ticks make the other transmissions, which repair losses.
+//! An eager round sends all new updates to `gossip_nodes` live members, and each receiver whose
+//! table changes forwards them immediately. Rounds repeat every `eager_gossip_spacing` until each
+//! update has been sent `e` times. Gossip ticks make the remaining transmissions, which cover
+//! packet loss.
 //!
-//! Let `l` be the retransmit limit. Then `e` is three quarters of `l`, or `l` itself if `l` is
-//! enough to reach every member. Let `r` be the bytes per second of full gossip ticks. A node keeps
-//! two limits:
+//! Given the retransmit limit `l`, `e` is three quarters of `l`, or all of it if that is enough to
+//! reach every member. With `r` as the bytes per second that full gossip ticks send, a node
+//! enforces two limits:
 //!
 //! ```text
 //! transmissions of an update   ≤ l
 //! bytes of eager rounds in t   ≤ r · t / 5 + 2 rounds in full packets + 1 packet
 //! ```
 //!
-//! Eager rounds and ticks share a counter, which keeps the first limit. A token bucket keeps the
-//! second one. No member can keep an update in circulation, since only a node whose table has
-//! changed forwards the update.
+//! A counter shared by eager rounds and ticks enforces the first, and a token bucket the second. No
+//! member can keep an update in circulation, since only a node whose table has changed forwards the
+//! update.
 //!
 //! Suspicions wait for the gossip tick at every node, unless they are witnessed (see `probe`). A
 //! death waits for the tick of the node that declares it. Refutations do not wait, and overtake
@@ -26,13 +26,11 @@
 //! - A suspecting member that was itself cut off may receive the refutation before it has sent its
 //!   suspicion.
 //!
-//! So failures are detected as fast as without eager gossip, and false suspicions do not spread
-//! further.
+//! As a result, eager gossip neither slows failure detection nor spreads false suspicions further.
 //!
 //! A given member misses an update with a probability of about exp(−`e`). With 1,000 members, `e`
-//! is 12. Then one of 160 updates misses a single member, and the next tick repairs this.
-//!
-//! Ticks also come later than eager rounds, so they reach members that were briefly unreachable.
+//! is 12, so one update in 160 misses a single member until the next tick. Because ticks come
+//! later, they also reach members that were briefly unreachable.
 
 use std::time::{Duration, Instant};
 

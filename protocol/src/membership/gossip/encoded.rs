@@ -1,4 +1,4 @@
-//! A message that waits in a queue, in both wire formats.
+//! A queued message, encoded in both wire formats.
 
 use std::sync::Arc;
 

@@ -1,16 +1,16 @@
 //! Which updates a packet carries (Go `getBroadcasts`).
 //!
-//! Pings, acks, indirect pings and gossip packets carry updates. Each node sends an update as often
-//! as the retransmit limit says. Updates and user broadcasts share the space of a packet, so
-//! neither can displace the other completely.
+//! Each update is sent in pings, acks, indirect pings and gossip packets until it reaches the
+//! retransmit limit. Updates and user broadcasts share each packet, so neither can starve the
+//! other.
 //!
 //! Two differences from Go:
 //!
 //! - A transmission to a suspect or dead member does not count towards the limit, since the member
 //!   may not receive it.
-//! - Updates go only to members, and on one ack per received packet. Relayed pings, their answers
-//!   and nacks carry none. So a non-member can neither use up an update's transmissions nor cause
-//!   large packets.
+//! - Updates are only sent to members, on at most one ack per received packet, and never on relayed
+//!   pings, their replies or nacks. This stops a non-member from using up an update's transmissions
+//!   or triggering large packets.
 
 use super::QueuedUpdate;
 use super::encoded::{Encoded, Part};

@@ -1,8 +1,7 @@
 //! Dissemination of updates (SWIM §4.1).
 //!
-//! [`Gossip`] owns the queue of updates, and the timers and the budget of their transmissions.
-//! Invariant: the queue has at most one update about each member, and an operation that waits for
-//! an update ends exactly once.
+//! [`Gossip`] owns the update queue, and the timers and budget for sending it. The queue holds at
+//! most one update per member, and an operation waiting on an update completes exactly once.
 //!
 //! | module | content |
 //! |---|---|

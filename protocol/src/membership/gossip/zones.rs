@@ -1,4 +1,4 @@
-//! Gossip to other zones, and repetitions of this node's zone. `peers/own_zone.rs` lists the rules
+//! Gossips to other zones, and re-announces this node's zone. `peers/own_zone.rs` lists the rules
 //! for zones.
 
 use std::time::Instant;

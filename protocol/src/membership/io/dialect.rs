@@ -1,13 +1,12 @@
-//! The wire format for each peer in a mixed cluster
+//! Negotiates each peer's wire format in a mixed cluster
 //! ([`WireFormat::Mixed`](crate::wire::WireFormat)).
 //!
-//! A peer gets Go's format until it shows that it reads the native one. It does so with a native
-//! ping or ack, or with an extra field in its pings and acks in Go's format, which Go ignores.
-//! Answers use the format of the request. A ping or ack without the field, the member's death and a
-//! failed exchange reset this.
+//! We use Go's format until the peer signals native support, either with a native ping or ack, or
+//! with an extra field in a Go-format one, which Go ignores. We fall back if a ping or ack lacks
+//! that field, the member dies, or an exchange fails. Responses use the request's format.
 //!
-//! An unanswered ping is repeated in the other format before the probe ends. So a member is not
-//! suspected only because its process was replaced by one that reads the other format.
+//! An unanswered ping is retried in the other format before the probe ends, so a member isn't
+//! suspected just because it restarted with a different format.
 
 use std::sync::Arc;
 

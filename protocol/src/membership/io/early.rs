@@ -1,12 +1,12 @@
-//! The packets of an *early copy*: a reliable message that also travels in one stamped packet.
+//! Replay protection for *early copies*: reliable messages also sent as one stamped packet.
 //!
-//! The caller sends the message on a stream as well, and removes duplicates by their identifier.
-//! This module keeps recorded or delayed copies out:
-//!
-//! - A copy needs a fresh stamp for the session in its receiver's record. So only that process
+//! The caller sends the same message on a stream and deduplicates by identifier. This module
+//! rejects replayed or delayed copies:
+//! - A copy needs a fresh stamp for the session in the receiver's record, so only that process
 //!   accepts it, and only once.
-//! - The opening of each later stream has a higher stamp, which voids all earlier copies. So no
-//!   copy can arrive after a stream has delivered its message and the identifier was evicted.
+//! - Each later stream opens with a higher stamp, which invalidates all earlier copies. A copy
+//!   therefore can't be accepted after a stream has delivered its message and the identifier has
+//!   been evicted.
 
 use bytes::Bytes;
 

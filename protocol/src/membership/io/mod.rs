@@ -1,8 +1,7 @@
-//! The border to the caller: received packets, packets to send, streams to open, and events.
+//! The I/O boundary: incoming and outgoing packets, stream requests and events.
 //!
-//! [`Io`] owns the queues of all outputs, the requested streams, the packet sizes and the replay
-//! sessions. Invariant: outputs leave in the order in which they were made, and no packet exceeds
-//! the space that its destination allows.
+//! [`Io`] owns the output queues, requested streams, packet sizes and replay sessions. Outputs are
+//! returned in the order they were produced, and no packet exceeds its destination's size limit.
 //!
 //! | module | content |
 //! |---|---|

@@ -1,8 +1,8 @@
-//! The space in a packet, also on paths that may lose large packets.
+//! Sizes packets for paths that may silently drop large ones.
 //!
-//! A packet up to the safe size reaches every peer. A larger one may be lost without an error. So a
-//! packet exceeds the safe size only if a single message needs more space. Additional updates never
-//! enlarge a packet beyond the safe size, and pings always stay below it.
+//! Only packets up to the safe size can reach every peer, so a packet exceeds it only when a single
+//! message requires that. Piggybacked updates never push a packet over the safe size, and pings
+//! always stay below it.
 
 use super::Io;
 use super::outgoing::Outgoing;

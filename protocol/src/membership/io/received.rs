@@ -1,4 +1,4 @@
-//! The answers that one received packet may get, and what its messages have shown about the sender.
+//! Tracks the replies that a received packet may trigger, and what it revealed about its sender.
 
 use crate::membership::Membership;
 use crate::node::{NodeId, Peer};

@@ -1,5 +1,4 @@
-//! The answers to requests on streams that peers open. Nodes, the simulator and the tests all use
-//! them.
+//! Responds to requests on inbound streams. Shared by real nodes, the simulator and the tests.
 
 use std::time::Instant;
 

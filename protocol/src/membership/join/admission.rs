@@ -1,16 +1,15 @@
-//! Admission of joining nodes, and names that move to another address.
+//! Admits joining nodes, and decides when a name may move to another address.
 //!
-//! A crashed process may return under its name at another address. The name may move if its old
-//! address does not answer. So the seed pings the old address by name, and rejects the join until
-//! the result is known. If the address is silent, the seed suspects the owner, even while no other
-//! member answers. The admitted process receives the death of its former run and announces a higher
-//! incarnation. All members accept that announcement without pings of their own.
+//! A crashed process may come back at a new address, but must not take a live member's name. The
+//! seed therefore pings the old address by name, and rejects the join until it has the result. If
+//! the owner replies, the name stays, and only then is a conflict reported. If not, the seed
+//! suspects the owner, even while no other member is responding. Once admitted, the new process
+//! learns of its previous run's death and announces a higher incarnation, which other members
+//! accept without pinging.
 //!
-//! The name of a live member never moves. A conflict is reported only after the owner has answered.
-//!
-//! Over connections, the address of a live member is checked in the same way. Two nodes behind
-//! different NATs can have the same private address. Each would get packets for the other one, and
-//! its answers would prove a death.
+//! Connection-based transports check a live member's address the same way, because nodes behind
+//! different NATs can share a private address. Each would receive the other's packets, and its
+//! replies would count as proof that the other had died.
 
 use std::sync::Arc;
 use std::time::Instant;

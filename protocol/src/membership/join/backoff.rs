@@ -1,23 +1,21 @@
-//! Join bursts: how a busy seed spreads the joining nodes over time, and how they retry.
+//! Keeps a burst of joins from overwhelming a seed.
 //!
-//! A seed serves some joining nodes, and sends a retry delay to the others, with members that they
-//! may ask instead. Every node that has joined can serve others, so the capacity of the cluster
-//! doubles within the time of one push/pull. The delays therefore grow with the logarithm of the
-//! number of rejected nodes. The seed only counts them. Go closes streams above its limit, and the
-//! join fails.
+//! A busy seed serves some joiners, and gives the rest a retry delay and other members to try.
+//! Every node that joins can serve others, so capacity doubles with each round of push/pulls. The
+//! delay therefore grows logarithmically with the number of rejected nodes, which is all that the
+//! seed tracks. Go instead closes excess streams, failing those joins.
 //!
-//! The joining node limits the effect of a hostile seed:
+//! The delay is 100 ms × log₂(2 + busy responses in this burst / `max_push_pulls`), capped at
+//! `stream_timeout`, with up to a quarter of jitter.
 //!
-//! - A join makes at most ten attempts. The last one starts at most three stream timeouts after the
-//!   first busy answer.
-//! - It contacts only its seed and members that the seed names. These must have the names that the
-//!   seed gave.
-//! - If such a member fails or is busy, the node asks the seed again.
+//! The joiner limits what a hostile seed can do:
+//! - It makes at most ten attempts, starting the last within three stream timeouts of the first
+//!   busy response.
+//! - It only contacts the seed and the members it suggests, whose names must match.
+//! - If a suggested member fails or is busy, it goes back to the seed.
 //!
-//! The delay is 100 ms × log₂(2 + answers / `max_push_pulls`), for the busy answers of the current
-//! burst. It is at most one `stream_timeout`, and changes at random by up to a quarter. A hostile
-//! seed can make a node open up to five streams to addresses that the seed names. A seed that
-//! admits the node can do more harm, since it sends a whole member table.
+//! A hostile seed can still make a node open up to five streams to addresses of its choosing. It
+//! could do more harm by admitting the node, since it then supplies a whole member table.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,7 @@
-//! All ways into a cluster: joins, their admission, and the return of nodes that have lost contact.
+//! Joining a cluster, admitting other nodes, and rejoining after losing contact.
 //!
-//! [`Joins`] owns the joins that wait for a retry, the admitted announcements, and the accepted
-//! senders. Invariant: each join ends with exactly one event, and peers cannot make any of this
-//! state grow without a limit.
+//! [`Joins`] owns pending retries, admitted announcements and accepted senders. Every join ends
+//! with exactly one event, and peers can't make this state grow without bound.
 //!
 //! | module | content |
 //! |---|---|

@@ -1,11 +1,10 @@
-//! The leaves that a joiner would miss.
+//! Forwards leave messages that a joining node would otherwise miss.
 //!
-//! A joiner gets the seed's table, but no gossip until the members list it. A member that leaves in
-//! between would stay in its table, and the joiner would declare that member dead. So the seed
-//! sends such leaves to the joiner itself.
+//! A joiner receives the seed's table, but no gossip until other members know about it. It would
+//! declare dead any member that left during this gap, so the seed forwards those leaves directly.
 //!
-//! In a mesh, the gap lasts until the partners are computed again. So the predecessors of a new
-//! member send it each leave too.
+//! In a mesh, the gap lasts until partners are recomputed, so a new member's predecessors forward
+//! each leave too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

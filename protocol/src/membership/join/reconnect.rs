@@ -1,9 +1,9 @@
 //! Reconnects to failed members, so that a long partition heals without an operator (Serf's
 //! `reconnect`).
 //!
-//! After a long partition, each side has declared the other one dead. From time to time a node
-//! pings failed members. The ping carries the member's name and the incarnation that was declared
-//! dead. A member that is alive refutes in its ack, and the two nodes exchange their states.
+//! After a long partition, each side has declared the other dead. Nodes therefore ping failed
+//! members periodically, including the name and incarnation that were declared dead. A live member
+//! refutes in its ack, and the two nodes exchange state.
 //!
 //! - A reused address cannot merge two clusters, because the ping names the member.
 //! - A node pings failed / alive members on average, so each failed member gets about one ping in

@@ -1,13 +1,12 @@
-//! Return to the cluster after a restart without a join.
+//! Rejoins the cluster when a process restarts without calling join.
 //!
-//! A process may crash and start again at its address before any member notices the failure. The
-//! other members list it as alive, but its own table is empty. They ping it by name, or suspect it.
-//! The process then requests the state of one of them. This also reunites a few members that have
-//! lost the rest of their cluster.
+//! If a process restarts at the same address before anyone notices, other members still list it as
+//! alive, but its own table is empty. When they ping it by name or suspect it, it requests the
+//! state from one of them. This also recovers small groups that have lost the rest of their
+//! cluster.
 //!
-//! During a join burst, a node also receives pings from new members that are not in its table yet.
-//! So a node that has other members waits before it requests a state. Only one such exchange runs
-//! at a time, and at most one starts per second.
+//! Pings from unknown members are normal during a join burst, so a node that already has peers
+//! waits before requesting state. These exchanges run one at a time, at most once per second.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! Seed checks, which merge clusters that share seeds but have never met.
 //!
-//! Reconnects find failed members only. Nodes that start during a partition or behind a load
-//! balancer can form separate clusters without any failed member. So nodes check their seeds from
-//! time to time. The caller resolves host names.
+//! Nodes that start during a partition or behind a load balancer can form separate clusters.
+//! Reconnects don't help, because no member has failed, so nodes also check their seeds
+//! periodically. The caller resolves host names.
 //!
 //! - The address of a live member is skipped, so a complete cluster sends nothing.
 //! - The address of a dead or left member is joined only after it has answered a ping. The ping

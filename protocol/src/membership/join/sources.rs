@@ -1,25 +1,24 @@
-//! Senders whose updates are accepted.
+//! Keeps address reuse from merging unrelated clusters.
 //!
-//! An address can be reused. A process of another cluster may start at the address of a failed
-//! member, and receive what that member's cluster still sends there. If it accepted these updates,
-//! the two clusters would merge. So updates and broadcasts are accepted only from
+//! A process from another cluster may start at a failed member's address and receive gossip meant
+//! for that member. Applying it would merge the two clusters, so updates and broadcasts are
+//! accepted only from
 //!
 //! - the address of a member, or a member whose name the transport has verified;
 //! - a peer that addresses this node by name, in this packet or in an earlier one from the same
 //!   address;
 //! - a peer with which this node has exchanged states in a join.
 //!
-//! The second rule also covers members that send from another address than the advertised one.
+//! The second rule also covers members whose source address differs from their advertised one.
 //!
 //! During a join burst, members receive gossip from nodes that they do not know yet. Two measures
 //! help:
 //!
 //! - For a few seconds after its join, a node starts its gossip packets with a greeting. That is a
 //!   dead message with the receiver's name at incarnation 0. It has no other effect on any node.
-//! - A packet from an unknown sender is stored for a moment. Its updates count if the sender
-//!   becomes known.
+//! - Packets from an unknown sender are buffered briefly, and applied if it becomes known.
 //!
-//! The stored addresses and packets are limited. The oldest are removed first.
+//! The address list and packet buffer are bounded, and evict their oldest entries first.
 //!
 //! These rules do not stop attackers, since any sender that has this node's name passes. Only keys
 //! or certificates do.

@@ -1,14 +1,12 @@
-//! Joining: the first exchange of states with a cluster (Go `Join`).
+//! Joins a cluster through a push/pull with a seed (Go `Join`).
 //!
-//! A join is a push/pull with a seed. The seed adds this node to its table and gossips the
-//! announcement. This node receives the table of the seed. Callers may join several seeds at the
-//! same time, and each join has its own result. A busy seed answers with a retry delay, see
-//! `backoff`. A node that has left rejects joins.
+//! The seed adds this node, gossips its announcement and returns the member table. Several joins
+//! can run concurrently, each with its own result. A busy seed responds with a retry delay (see
+//! `backoff`), and one that has left rejects the join.
 //!
-//! A node that has left can join again, and is then alive. In Go, the process must restart. The
-//! member table of a returning node is outdated, so the seed's state has priority. Members that the
-//! seed does not list may have failed long ago, or the seed may itself be new. So these members
-//! become suspect, but only at the returning node.
+//! Unlike in Go, a node that has left can rejoin without restarting. Its table is stale by then, so
+//! the seed's state takes priority. Members that the seed doesn't list become suspect, but only on
+//! the returning node: they may have failed long ago, or the seed may itself be new.
 
 use std::collections::HashMap;
 use std::time::Instant;

@@ -1,7 +1,7 @@
-//! The confirmation that other members have received an update of this node.
+//! Confirms that other members have received an update about this node.
 //!
-//! A member with an equal view digest has the update. Without delta sync, members show no digests,
-//! and no update is tracked.
+//! A matching view digest shows that a member has the update. Digests require delta sync, so
+//! nothing is tracked without it.
 
 use std::time::{Duration, Instant};
 

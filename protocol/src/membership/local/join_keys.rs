@@ -1,8 +1,8 @@
-//! The join keys in members' records.
+//! Detects excluded hosts by their join keys.
 //!
-//! A host that was meant to be excluded can return with a traffic key, and then looks like any
-//! member. But it shares no join key with the others. Each record names its member's join keys, so
-//! all nodes find such a host without a request.
+//! An excluded host can return with a traffic key and look like any other member, except that it
+//! shares no join key with the rest. Each record identifies its member's join keys, so every node
+//! can spot such a host without sending a request.
 
 use std::time::Instant;
 

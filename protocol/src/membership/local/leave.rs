@@ -1,18 +1,17 @@
 //! Leaving the cluster (Go `Leave`).
 //!
-//! A leave message is a death that the node declares itself. Other members then store the state
-//! *left* instead of *dead*. They neither suspect the node nor reconnect to it. After its leave
-//! message, the node does not refute, probe, suspect, or start exchanges. It still answers pings.
-//! It sends the leave message again to members that continue to ping it.
+//! A node leaves by announcing its own death. Other members mark it *left* rather than *dead*, and
+//! neither suspect it nor reconnect to it. The node stops refuting, probing, suspecting and
+//! starting exchanges, but still answers pings, and resends the leave message to members that keep
+//! pinging it.
 //!
 //! Two differences from Go:
 //!
 //! - In Go, a node that has left still suspects and declares others dead, although it no longer
 //!   receives refutations.
-//! - A restarted process may leave before it has received its earlier incarnation. Its leave
-//!   message is then outdated, and members would keep the process as alive, since it answers pings.
-//!   So a member sends it the incarnation in its own table, and the process repeats the leave
-//!   message at that incarnation.
+//! - If a restarted process leaves before learning its previous incarnation, its leave message is
+//!   stale, and it would stay alive because it answers pings. A member therefore tells it the
+//!   incarnation on record, and it leaves again at that incarnation.
 
 use std::time::Instant;
 

@@ -1,14 +1,15 @@
-//! Changes of this node's meta.
+//! Keeps metadata updates from masking failures.
 //!
-//! An announcement has a higher incarnation, and so ends each suspicion of this node. But a change
-//! of meta does not show that the node receives anything, so it must not replace a refutation:
+//! An announcement raises the incarnation, which clears any suspicion of this node. A metadata
+//! update doesn't prove that the node can receive anything, though, so it must not replace a
+//! refutation:
+//! - While no one responds, the node *holds* new metadata, storing it without raising the
+//!   incarnation. The next refutation, or the first probe tick after a response, announces it.
+//! - A suspicion or death superseded only by metadata updates is still refuted once, which counts
+//!   towards the mark in `steady`.
 //!
-//! - While the node gets no answers, it *holds* new meta: it stores the meta, and keeps its
-//!   incarnation. A refutation, or the first probe tick after an answer, announces the meta.
-//! - The node still refutes, once, a suspicion or death that only changes of meta have overtaken.
-//!   The refutation counts towards the mark of `steady`.
-//!
-//! During a hold, two metas share one incarnation. So the node does not refute the older one.
+//! During a hold, the old and new metadata share an incarnation, so the node doesn't refute the
+//! old.
 
 use std::time::Instant;
 

@@ -1,8 +1,7 @@
-//! A new run of a process whose memory was restored from a snapshot, as a virtual machine's can be.
+//! Starts a new run when the process has been restored from a snapshot, as in a virtual machine.
 //!
-//! Such a process uses versions and counters for a second time, and members drop them as
-//! repetitions. It detects this when a member has a number of its run that it has not used yet: a
-//! version of its map, or the counter of a stamp.
+//! A restored process reuses versions and counters, which members drop as duplicates. It detects
+//! the rollback when a member has a map version or stamp counter that this run hasn't issued yet.
 //!
 //! Without encryption, the rollback goes unnoticed if the map reaches its previous version number
 //! again before the node's first exchange with a member.

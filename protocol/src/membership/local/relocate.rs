@@ -1,13 +1,12 @@
-//! A new address of this node while it runs.
+//! Changes this node's address at run time.
 //!
-//! The next announcement names the former addresses. A member that has one of them on record
-//! accepts the new address at once, although this node is alive: it is the same process. A second
-//! process of the same name cannot do that, since it never had the recorded address.
+//! A live member's name normally can't move, so the next announcement lists the node's former
+//! addresses. A member with one of them on record knows that this is the same process, and accepts
+//! the move immediately. Another process with the same name never had that address.
 //!
-//! Go nodes and nodes of older releases let a name move only after it has left. So they receive a
-//! leave message and the announcement directly, in one packet, for a few probe intervals. A member
-//! that has missed all of them still lists the former address in its state. The packets are then
-//! sent again.
+//! Go nodes and older releases only let a name move after it has left, so for a few probe intervals
+//! we send them a leave message and the announcement in one packet. This is repeated if a member's
+//! state shows that it still has the old address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,16 +1,15 @@
-//! The mark of a node that is suspected again and again.
+//! Marks a flapping node: one that is suspected repeatedly.
 //!
-//! A node marks itself, usually in the refutation that it has to send anyway. It is the only
-//! writer, and incarnations order its announcements. So all members agree on the mark.
+//! A node marks itself, usually in a refutation that it has to send anyway. All members agree on
+//! the mark, because it has a single writer and is ordered by incarnation.
 //!
-//! After a partition, both sides refute, but only the side without a majority has a problem. A node
-//! finds its side at the *reunion*, when the members of the other side return: it compares their
-//! number with that of the members that have stayed.
+//! After a partition both sides refute, but only the minority has a problem. A node works out which
+//! side it was on at the *reunion*, by comparing how many members returned with how many stayed.
 //!
-//! If the sides are equal, both count their refutations. After a cut of a few seconds, too few
-//! members return to show the sides, so such cuts may mark members on both sides, or on neither.
-//! Among two or three live members, a member that is cut off suspects all others, so only a
-//! degraded member counts its refutations.
+//! In an even split, both sides count their refutations. After a partition of a few seconds, too
+//! few members return to tell the sides apart, so it may mark members on both or neither. With two
+//! or three live members, one that is cut off suspects all the others, so only a degraded member
+//! counts its refutations.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

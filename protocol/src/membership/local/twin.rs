@@ -1,4 +1,4 @@
-//! Twins: two running processes with one name.
+//! Resolves conflicts between *twins*: two running processes with the same name.
 //!
 //! A member that receives a second record for a name shows it to the process that it lists. The
 //! twins then decide between themselves. Each one pings the other, and acks only if members list it
@@ -7,10 +7,9 @@
 //! - if no member lists it, or
 //! - if the other one has the lower run id.
 //!
-//! So the two never both give up. The loser is silent from then on, and its members find a lost
-//! host. It sends no leave message, which would remove the winner too. It pings the winner over a
-//! stream from time to time. If that fails, it tries to join, and `admission` lets it in when the
-//! winner is gone.
+//! This ensures that at most one gives up. The loser goes silent and is detected as a lost host,
+//! since a leave message would remove the winner too. It periodically pings the winner over a
+//! stream and tries to rejoin if that fails, which `admission` allows once the winner is gone.
 //!
 //! Both processes need [`Capability::YieldsName`].
 //!

@@ -1,8 +1,8 @@
-//! Before a leave, members confirm this node's last change. The leave message removes the map, and
-//! could overtake it.
+//! Confirms that members have this node's last write before it leaves.
 //!
-//! The node pulls its own map from the members, from the version before that change. A member that
-//! answers with nothing gets a notice, and is asked again.
+//! The leave message removes the map and could overtake that write. The node therefore pulls its
+//! own map from the members, starting at the previous version. Any that return nothing are sent a
+//! notice and asked again.
 
 use std::time::{Duration, Instant};
 

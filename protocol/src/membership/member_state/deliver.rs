@@ -1,8 +1,7 @@
-//! Deliveries: an owner sends its map to a member whose streams do not reach it.
+//! Delivers a map to a member that can't open streams to its owner.
 //!
-//! After a failed pull, a node sends the member a packet with its version of that member's map. The
-//! member answers with the later changes: in a packet if they fit, and otherwise over a stream in
-//! the other direction.
+//! After a failed pull, the node sends the owner a packet with the version it has. The owner
+//! returns the newer changes in a packet if they fit, and otherwise opens a stream itself.
 
 use std::time::{Duration, Instant};
 

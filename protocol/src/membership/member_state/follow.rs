@@ -1,8 +1,8 @@
-//! The copies follow the member table: a map goes with its member, and a restart replaces it.
+//! Removes a map when its member goes, and replaces it when the member restarts.
 //!
-//! Go nodes and release 0.1.0 forward a record without its run id. Such a record is usually
-//! completed within a second, so the map stays. If it is not, an old release has replaced the
-//! process, and the map expires.
+//! Go nodes and release 0.1.0 strip the run id from records they forward. The complete record
+//! usually follows within a second, so the map is kept. If it doesn't, the member must have
+//! restarted on an old release, and the map expires.
 
 use std::time::Instant;
 

@@ -1,6 +1,6 @@
 //! The members whose digests differ from this node's.
 //!
-//! A hint ends without a pull if the missing changes arrive in another way.
+//! A hint is dropped without a pull if the missing changes arrive some other way.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -1,8 +1,7 @@
-//! The effects of missing maps: a joiner does not settle yet, and a node that lacks them for long
-//! is not healthy.
+//! Tracks missing maps, which keep a joiner from settling and eventually make a node unhealthy.
 //!
-//! A joiner waits for the versions that its first comparisons show, and not for later ones. So it
-//! settles although members write all the time.
+//! A joiner only waits for the versions found by its first comparisons, so it settles even if
+//! members write continuously.
 
 use std::time::{Duration, Instant};
 

@@ -1,21 +1,21 @@
-//! The replication of member state: each member owns a map, and all members store a copy.
+//! Replicates member state: each member owns a map, and every member keeps a copy.
 //!
-//! [`MemberStates`] owns the copies, the changes to forward, and the pulls. Invariant: each copy
-//! equals the owner's map at one version, in the run that the member's record names. Within one
-//! run, the version of a copy never falls.
+//! [`MemberStates`] owns the copies, the changes to forward, and the pulls. A copy always equals
+//! some version of the owner's map, from the run in the member's record, and never goes backwards
+//! within a run.
 //!
-//! Three ways bring a change to a node. All of them carry the changes since a version, so they can
-//! mix in any order.
+//! Changes spread in three ways. Each carries the delta since a version, so they can interleave
+//! freely.
 //!
 //! 1. A node whose copy has advanced *pushes* the change to a few members, or only a notice if the
 //!    change is large.
 //! 2. A node that has a notice, or has missed an earlier change, *pulls* from the sender over a
 //!    stream.
-//! 3. Each ping has a short digest of all versions. A difference that lasts causes a pull in both
-//!    directions.
+//! 3. Every ping carries a short digest of all versions. A persistent mismatch triggers a pull in
+//!    both directions.
 //!
-//! A small change waits for no other map. A node without maps sends nothing. Member state has its
-//! own packets and streams, and changes no incarnation.
+//! A small change is never held up by another map, and a node without maps sends nothing. Member
+//! state uses its own packets and streams, and doesn't affect incarnations.
 //!
 //! | module | content |
 //! |---|---|

@@ -1,8 +1,9 @@
-//! Pulls: this node lists its versions on a stream, and a member answers with the later changes.
+//! Pulls missing changes: this node sends its versions on a stream, and a member returns anything
+//! newer.
 //!
-//! A notice causes a pull of its map. A different digest causes a *comparison*, which is a pull of
-//! all maps, once gossip has had its time. An answer has only notices for the large changes that it
-//! leaves out, and a further pull gets them.
+//! A notice triggers a pull of one map. A digest mismatch triggers a *comparison*, which pulls all
+//! maps, once gossip has had time to finish. Large changes left out of a response are replaced by
+//! notices and fetched in another pull.
 
 use std::time::Instant;
 

@@ -1,17 +1,16 @@
-//! When a pull starts. The rule: a small change waits for no other map, and for no member but its
+//! Schedules pulls so that a small change never waits for another map, or for any member but its
 //! source.
 //!
 //! Let `w` be the time that gossip may take: 300 ms with the defaults for a LAN.
 //!
 //! - After a burst, pulls start `w`/3 apart. A second burst is in reserve for maps that have not
 //!   changed for `w`, so a busy writer cannot use it up.
-//! - A pull that starts beside others asks only for small changes, so it waits only `w`/10 for
-//!   them.
-//! - One pull at a time may bring large changes, so that they are not loaded twice. A pull that
-//!   takes longer than `w` may be behind a partition, so another one can start beside it. The same
-//!   holds for comparisons, and for each map.
-//! - On a slow link or a busy host, all large pulls take longer than `w`. So after an answer, no
-//!   large pull starts beside another one for twice the time that the answer took.
+//! - A pull that overlaps others only requests small changes, so it waits just `w`/10 for them.
+//! - Only one pull at a time may fetch large changes, to avoid downloading them twice. If it takes
+//!   longer than `w`, its peer may be partitioned, so another may start. The same applies to
+//!   comparisons, and to each map.
+//! - On a slow link or busy host, every large pull takes longer than `w`. After a response, large
+//!   pulls therefore don't overlap for twice as long as that response took.
 //! - While no map changes, the time between comparisons doubles. Notices have no backoff.
 //! - While maps keep changing, digests differ although no change is lost. A comparison lists all
 //!   versions, so its size then decides the time until the next one.

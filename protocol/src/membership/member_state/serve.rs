@@ -1,8 +1,8 @@
-//! The answer to a pull. Any member can answer for any map, so an owner does not serve the whole
+//! Serves pulls. Any member can serve any map, so the owner doesn't have to serve the whole
 //! cluster.
 //!
-//! Small changes do not share an answer with large ones, which would delay them. The large ones
-//! then get a notice.
+//! To avoid delaying small changes, a response that contains them only carries notices for large
+//! ones.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! The copies of the members' maps, and what remains of removed copies.
+//! Stores this node's copies of the members' maps.
 //!
-//! A removed copy is *retired*. Its version stays, so that the map cannot return at an older
-//! version from a member that is behind. The copy of a dead member also keeps its entries for a
-//! while, since a partition may end.
+//! A lagging member could resurrect an old version of a removed map, so a removed copy is *retired*
+//! and its version remembered. A dead member's entries are also kept for a while, in case it was
+//! only partitioned.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;

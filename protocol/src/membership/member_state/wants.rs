@@ -1,6 +1,6 @@
-//! The versions of maps that members have shown, and that this node lacks.
+//! Tracks *wants*: map versions that members have advertised and this node lacks.
 //!
-//! A want ends when its version arrives in any way, or its member is gone. It outlasts failed
+//! A want lasts until the version arrives by any route or its member is gone. It survives failed
 //! pulls, so that `health` can report it.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Receivers of updates and user broadcasts in the own zone.
+//! Selects receivers for updates and user broadcasts in the local zone.
 
 use std::time::Instant;
 

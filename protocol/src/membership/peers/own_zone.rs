@@ -1,25 +1,22 @@
-//! Zones: most traffic stays in the own zone, since traffic between zones costs money or time.
+//! Keeps most traffic in the local zone, because cross-zone traffic costs money or latency.
 //!
-//! A node announces the name of its zone. If nearly all members do, gossip goes to members of the
-//! own zone. Beside it, an occasional packet goes to a random member of another zone, so that each
-//! zone receives about 8 copies of an update from all other zones together. `zones` chooses the
-//! receivers.
+//! Once nearly all members have announced a zone, gossip stays local, apart from an occasional
+//! packet to a random member elsewhere. Each zone receives about 8 copies of an update from all
+//! other zones combined. `zones` chooses the receivers.
+//! - A node immediately sends updates about itself to two members of every other zone.
+//! - While an *urgent* update (a suspicion, death or refutation) is queued, every gossip round also
+//!   goes to another zone, because a late refutation gets a live member declared dead.
+//! - Cross-zone packets are filled first and don't count towards the retransmit limit, or they
+//!   would often be empty.
+//! - A tenth of round-robin probes cross zones. If one fails, all members are probed equally often
+//!   for a while. Probes to and from zones with one or two members ignore zones.
+//! - Relays come from the target's zone. For a remote target, only one does; another comes from a
+//!   third zone, which may reach both, and the rest are local. If a zone is cut off, they show that
+//!   this node isn't the cause.
+//! - A tenth of periodic state exchanges cross zones.
 //!
-//! - A node sends an update about itself to two members of each other zone at once.
-//! - *Urgent* updates are suspicions, deaths and refutations. While one waits, each round of gossip
-//!   also goes to another zone. A refutation that is late costs a live member.
-//! - Packets to other zones are written before the others, and do not count towards the retransmit
-//!   limit. Otherwise they would often be empty.
-//! - A tenth of the round robin goes to other zones. After a failed one, all members are probed
-//!   equally often for a while. Zones with one or two members probe, and are probed, as without
-//!   zones.
-//! - Relays come from the zone of the probed member. If it is another zone than the own one, one
-//!   relay comes from there, one from a third zone, which may reach both, and the others from the
-//!   own zone. If a zone is cut off, they show that this node is not the cause.
-//! - A tenth of the periodic state exchanges go to other zones.
-//!
-//! Without a zone, or while too many members name none, all members are treated alike. Members
-//! without a zone count as members of every zone.
+//! If this node or too many others lack a zone, all members are treated alike. A member without a
+//! zone belongs to every zone.
 
 use std::time::Instant;
 

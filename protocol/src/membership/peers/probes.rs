@@ -1,7 +1,7 @@
-//! The targets of probes, and their order.
+//! Selects and orders probe targets.
 //!
-//! `ring` has the order of the ring, which all nodes must compute alike. `mesh` has the order of
-//! partners, and `table::members` shuffles the round robin.
+//! `ring` defines the ring order, which must match on all nodes. `mesh` orders the partners, and
+//! `table::members` shuffles the round robin.
 
 use rand::RngExt;
 

@@ -1,4 +1,4 @@
-//! The relays of an indirect probe.
+//! Selects relays for an indirect probe.
 
 use rand::seq::SliceRandom;
 

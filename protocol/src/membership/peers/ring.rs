@@ -1,8 +1,8 @@
-//! Rings: orders of the members on which all nodes with the same member table agree.
+//! Rings: member orderings that are identical on all nodes with the same member table.
 //!
-//! The *probe ring* is ordered by a hash of the zone, and within a zone by a hash of the name. So
-//! one link leads into each zone, whatever its size. During a mass failure the order ignores zones,
-//! so that all members help to probe a lost zone.
+//! The *probe ring* is ordered by zone hash and then by name hash, so only one link leads into each
+//! zone, whatever its size. During a mass failure the order ignores zones, so that all members help
+//! to probe a lost zone.
 
 use std::sync::Arc;
 

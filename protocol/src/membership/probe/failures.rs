@@ -1,8 +1,7 @@
-//! The recent failed probes and lost pings. `judge` decides from them whether a probe is repeated.
+//! Tracks recent probe failures and lost pings, which `judge` uses to decide whether to retry.
 //!
-//! After a probe of a running member has failed, a node needs one more failed probe for a
-//! suspicion, for `RECENT_INTERVALS`. With LAN settings, a host that is lost in that time is
-//! suspected within 3.5 s.
+//! For `RECENT_INTERVALS` after a running member fails a probe, raising a suspicion takes one extra
+//! failure. With the LAN preset, a host lost during that time is suspected within 3.5 s.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The verdict on a probe without an answer. The [parent module](super) gives the reasons.
+//! Decides what an unanswered probe means. See the [parent module](super) for the rationale.
 
 /// The number of failed probes in a row that a suspicion needs, if other packets are lost too. Each
 /// point of the health score adds one, since a degraded node is probably the cause.

@@ -1,12 +1,11 @@
-//! Detects that this host has too little CPU time, so that a node adds less to its load.
+//! Detects CPU starvation and backs off to avoid making it worse.
 //!
-//! On an overloaded host, packets wait longer and longer, until probes fail. Failed probes then
-//! cause further packets and connections. So the protocol adapts to the lateness of its timers:
+//! On an overloaded host, packets queue up until probes fail, which creates yet more packets and
+//! connections. The protocol therefore adapts to how late its timers fire:
+//! - Gossip pauses after each late timer, batching more updates into fewer packets.
+//! - Probes get more time, since the ack may already be queued on this host.
 //!
-//! - Gossip waits after each late timer. Fewer packets then carry more updates each.
-//! - Probes get more time, since the answer may already wait on this host.
-//!
-//! The first packets of a refutation do not wait. One long stall is not an overload, so it has
+//! A refutation's first packets are never delayed. A single long stall isn't overload, and has
 //! little effect.
 
 use std::time::{Duration, Instant};

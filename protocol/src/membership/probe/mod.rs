@@ -1,8 +1,8 @@
 //! Failure detection: probes, the other pings, and the health of this node.
 //!
-//! [`Prober`] owns the running probes and their schedule, the waiting pings, the health score, and
-//! the signs of isolation and overload. Invariant: each probe and each waiting ping has a sequence
-//! number of its own, and an armed timer that ends it.
+//! [`Prober`] owns the running probes and their schedule, the pending pings, the health score, and
+//! the signs of isolation and overload. Every probe and pending ping has a unique sequence number
+//! and an armed timer that ends it.
 //!
 //! | module | content |
 //! |---|---|

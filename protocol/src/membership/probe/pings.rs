@@ -1,6 +1,6 @@
-//! Pings outside of the probes, and the acks and nacks of all pings.
+//! Sends pings that aren't part of a probe, and handles all acks and nacks.
 //!
-//! An ack counts only for a waiting ping, and only from the pinged node.
+//! An ack is only accepted for a pending ping, and only from the pinged node.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

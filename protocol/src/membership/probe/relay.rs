@@ -1,5 +1,5 @@
-//! Pings for other nodes, and answers to pings (SWIM §3.1; nacks: Lifeguard §IV-A; Go `handlePing`,
-//! `handleIndirectPing`).
+//! Answers pings, and relays them for other nodes (SWIM §3.1; nacks: Lifeguard §IV-A; Go
+//! `handlePing`, `handleIndirectPing`).
 //!
 //! - Answers go to the source of the packet, or to the address of a known member. The number of
 //!   answers to a packet is limited by its size.
@@ -7,10 +7,9 @@
 //!
 //! Two differences from Go:
 //!
-//! - A relay sends its nack after 80 % of `probe_timeout`, as in the paper. If the probe has less
-//!   time left after its direct ping, the relay uses 80 % of that. So the nack arrives before the
-//!   probe ends. Go waits for the whole `probe_timeout`, which is always too late at a healthy
-//!   node.
+//! - To arrive before the probe ends, a nack is sent after 80 % of `probe_timeout`, as in the
+//!   paper, or 80 % of the time left after the direct ping if that is shorter. Go waits for the
+//!   full `probe_timeout`, which is always too late for a healthy prober.
 //! - The payload of an ack goes to members only.
 
 use std::time::{Duration, Instant};

@@ -8,9 +8,9 @@
 //! digest of bucket i = Σ s(x) mod 2^16  over the live members x with p(x) = i
 //! ```
 //!
-//! Equal buckets have equal digests. Different buckets have equal digests only once in 2^16 cases.
-//! For the buckets with different digests, the nodes compare the marks of the members. The next
-//! sync uses a new salt, and finds the differences that a collision hid.
+//! Equal buckets have equal digests, while different ones collide once in 2^16 cases. Where digests
+//! differ, the nodes compare their members' marks. The next sync uses a new salt, which uncovers
+//! any difference hidden by a collision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

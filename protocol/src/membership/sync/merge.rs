@@ -1,4 +1,4 @@
-//! Merges received states into the member table, slice by slice. Probes are answered in between.
+//! Merges received state into the member table in slices, so that probes are answered in between.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Exchanges of state, which repair what gossip has missed.
+//! State exchanges, which catch up on whatever gossip missed.
 //!
 //! [`StateSync`] owns the delta sync, the periodic push/pull and the received states. This node
 //! runs one delta sync at a time, or up to three for a caller that waits for a settled view. Other

@@ -1,22 +1,21 @@
-//! Exchange of whole states over a stream (Go `pushPullNode`, `mergeRemoteState`).
+//! Full state exchange over a stream (Go `pushPullNode`, `mergeRemoteState`).
 //!
-//! Two nodes exchange whole states at a join and from time to time, which repairs what gossip
-//! missed. The state machine requests a stream and receives the peer's state. The stream's task
-//! writes this node's state from a [snapshot](Membership::local_state).
+//! Gossip can miss updates, so nodes exchange their full state on join and periodically afterwards.
+//! The state machine requests a stream and receives the peer's state. The stream's task writes this
+//! node's state from a [snapshot](Membership::local_state).
 //!
-//! - The answer to a push/pull has this node's state before the merge.
+//! - The response contains this node's state from before the merge.
 //! - The state of a peer with incompatible versions is not merged.
 //! - A rejected peer gets the reason instead of the members. Go answers first and rejects
 //!   afterwards.
 //!
-//! A periodic exchange is a push/pull at a node's first `push_pull_interval`, and at every tenth
-//! one after it. With members that send no digests, such as Go nodes, each one is a push/pull. This
-//! repairs two cases that digests cannot show: two processes with the same name and incarnation,
-//! and false lists of a hostile member.
+//! A node runs a full push/pull at its first `push_pull_interval` and every tenth one after that,
+//! or every time with peers that don't send digests, such as Go nodes. This fixes two problems that
+//! digests can't reveal: two processes with the same name and incarnation, and false lists from a
+//! hostile member.
 //!
-//! In Go's format, nothing else repairs a view. After a burst of changes, several members can lack
-//! the same update, and one partner may be among them. So the next periodic exchange has two
-//! partners.
+//! In Go's format, push/pull is the only way to catch up. After a burst of changes, the chosen peer
+//! may have missed the same update, so the next periodic exchange uses two peers.
 //!
 //! A push/pull also carries the application's state, which the state machine never stores. The
 //! other periodic exchanges carry this state alone (see [`user_state`](crate::user_state)).

@@ -1,4 +1,4 @@
-//! The view digest: 64 bits that are equal at two nodes with the same live members.
+//! The view digest: a 64-bit hash that tells whether two nodes have the same live members.
 //!
 //! Let `M` be the live members of a node, and `h` a keyed hash. Suspects count as live. Dead and
 //! left members do not count, since nodes remove them at different times.
@@ -7,14 +7,13 @@
 //! view = Σ h(key, incarnation ‖ id) mod 2^64    over (id, incarnation) in M
 //! ```
 //!
-//! A sum does not depend on the order, and an update costs two hashes in a cluster of any size.
-//! Pings and acks carry the digest, and gossip packets that have room for it.
+//! The sum is order-independent, and updating it takes two hashes regardless of cluster size. It is
+//! sent in pings and acks, and in gossip packets that have room.
 //!
-//! A digest only decides whether two nodes compare their members. Different views have equal
-//! digests by chance once in 2^64 comparisons. This only delays the comparison, since whole states
-//! are also exchanged from time to time. The key is public, because all nodes need the same one. So
-//! a member could search for names that collide, but it could also simply send a false digest. The
-//! comparison itself uses a new key each time.
+//! The digest only decides whether two nodes compare their members. A chance collision, once in
+//! 2^64 comparisons, merely delays that, because full state is also exchanged periodically. The key
+//! is public, since all nodes must share it. A member could search for colliding names, but could
+//! just as well send a false digest. The comparison itself uses a fresh key each time.
 //!
 //! A digest adds 10 bytes to a ping or ack, and 12 bytes and the node's name to a gossip packet.
 

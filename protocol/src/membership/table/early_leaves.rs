@@ -1,8 +1,8 @@
 //! Leave messages about members that this node has never listed.
 //!
-//! A node that joins after a leave can still receive the leave message, which names no address. If
-//! the member restarts and joins this node, the message would apply to the new process. So the new
-//! process must first refute it.
+//! A node can receive the leave message of a member that left before it joined. The message carries
+//! no address, so it would also apply if that member restarted and joined this node. The new
+//! process must therefore refute it first.
 
 use std::collections::VecDeque;
 use std::time::Instant;

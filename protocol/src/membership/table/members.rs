@@ -1,8 +1,8 @@
 //! The member table, in probe order, with lookup by name and address. It also holds the tombstones,
 //! so all facts about a name are in one place.
 //!
-//! Probes go through the records in order. After each round, the records are shuffled. So the time
-//! until the next probe of a member is limited (SWIM §4.3). A new record gets a random position.
+//! Probes walk the records in order and shuffle them after each pass, which bounds the time between
+//! probes of any member (SWIM §4.3). New records are inserted at a random position.
 //!
 //! - `by_name` and `by_addr` have the position of every record.
 //! - `live` is the number of alive and suspect members, and `view` is their digest.

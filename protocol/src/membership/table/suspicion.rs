@@ -1,11 +1,10 @@
 //! Suspicion: the time between a failed probe and a death (SWIM §4.2, Lifeguard §IV-B; Go
 //! `suspectNode`, `suspicion`).
 //!
-//! A suspicion starts with its longest timeout, and each *independent* confirmation shortens it. So
-//! a member that only one other member suspects has a long time to refute, since the suspecting
-//! member may itself be faulty. Several suspecting members reach a decision quickly. Each
-//! suspecting member counts once, and the one that raised the suspicion does not count as a
-//! confirmation. At most `wanted` confirmations count.
+//! A lone accuser may itself be faulty, so a suspicion starts at its maximum timeout, leaving the
+//! suspect plenty of time to refute. Each *independent* confirmation shortens it, so several
+//! accusers reach a decision quickly. Each member counts once, excluding the original accuser, up
+//! to `wanted` confirmations.
 //!
 //! ```text
 //! min     = suspicion_mult × max(1, log10 n) × probe_interval

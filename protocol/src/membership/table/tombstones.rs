@@ -1,12 +1,10 @@
-//! Records of reaped members.
+//! Remembers reaped members, in order to reconnect, explain deaths and reject stale updates.
 //!
-//! Go `memberlist` stores nothing about reaped members. Here a limited list serves three purposes:
-//! reconnects, explanations, and the rejection of outdated updates.
+//! The list is bounded. Go `memberlist` forgets reaped members entirely.
 //!
-//! An alive message is outdated if it has the member's last address, and an incarnation that is not
-//! above the last one. The message may be a late copy, which has no effect. It may also come from a
-//! restarted process. So this node asks the process to refute, and a running process returns at
-//! once.
+//! An alive message is stale if it has the member's last address and no newer incarnation. It could
+//! be a delayed duplicate or come from a restarted process, so this node asks the process to
+//! refute. A running process rejoins immediately, while a duplicate has no effect.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,9 +1,7 @@
-//! Verification: a node lists a member as dead only after the member has failed to answer this node
-//! itself.
+//! Verifies that a member is unreachable from this node before marking it dead.
 //!
-//! A timeout at another member proves nothing here, since that member may have been behind a
-//! partition. So each suspicion ends with [`PINGS`] direct pings that carry it. A member that this
-//! node can reach then refutes.
+//! The member that reported a timeout may itself have been partitioned, so every suspicion ends
+//! with [`PINGS`] direct pings. They carry the suspicion, which lets a reachable member refute it.
 //!
 //! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer
 //!   shortens them.

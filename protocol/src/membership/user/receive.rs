@@ -3,9 +3,8 @@
 //! A member that receives a broadcast for the first time delivers it to its application and
 //! forwards it. In Go, only the original sender sends a broadcast, and Serf adds the forwarding.
 //!
-//! An application gets each broadcast at most once, however late another copy arrives. Each member
-//! forwards a broadcast once. After [`MAX_HOPS`] members, it is not forwarded any more. `seen`
-//! stores which broadcasts have arrived.
+//! The application sees each broadcast at most once, however late a duplicate arrives (see `seen`).
+//! Each member forwards it once, for up to [`MAX_HOPS`] hops.
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -1,14 +1,13 @@
-//! Stores which user broadcasts have arrived, so that each one is delivered once.
+//! Deduplicates user broadcasts, so that each is delivered once.
 //!
-//! The original sender (the *origin*) numbers its broadcasts. A [`Window`] covers some of these
-//! numbers. Its lower numbers are *closed*: any further broadcast with such a number counts as a
-//! repetition. For each higher number, the window has a bit. If no number is missing, all are
-//! closed, and no memory is needed for bits.
+//! The original sender (the *origin*) numbers its broadcasts, and a [`Window`] tracks a range of
+//! those numbers. The lower ones are *closed*, and always count as duplicates. The higher ones are
+//! tracked in a bitmap, which takes no memory unless there are gaps.
 //!
 //! Nothing proves who sent a broadcast, so a peer can forge numbers and names:
 //!
 //! - A number far ahead opens another window. A window grows, and finally closes missing numbers,
-//!   only while many of its numbers arrive. So a few forged numbers neither use much memory nor
+//!   only while many of its numbers arrive, so a few forged numbers can neither use much memory nor
 //!   suppress real broadcasts.
 //! - An origin has few windows. The window with the most received numbers is never replaced.
 //! - Origins that are not members replace only each other.

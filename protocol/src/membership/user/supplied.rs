@@ -1,8 +1,8 @@
 //! The broadcasts that the application supplies for each packet, as in Go.
 //!
-//! Their sizes are unknown in advance. So a gossip tick offers all the space that its peer allows,
-//! which a large broadcast needs. The packet itself keeps the safe size, and the remaining
-//! broadcasts follow in further packets.
+//! Their sizes aren't known in advance, so a gossip tick offers all the space that the peer allows,
+//! in case one is large. The packet itself stays within the safe size, and the remaining broadcasts
+//! follow in further packets.
 
 use bytes::Bytes;
 

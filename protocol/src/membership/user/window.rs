@@ -1,13 +1,11 @@
-//! The number of its own broadcasts that a node accepts before it can have received those of other
-//! senders.
+//! Keeps simultaneous senders from overflowing the broadcast queues.
 //!
-//! Every node forwards every broadcast, so the queue of each node must have room for the broadcasts
-//! of all senders. A sender waits while its queue is long. But if many members start at once, their
-//! queues are all empty at first.
+//! Every node forwards every broadcast, so each queue needs room for all senders. A long queue
+//! applies backpressure, but that comes too late if many members start at once with empty queues.
 //!
-//! So a sender accepts its broadcasts in *windows*. A window ends one gossip interval after its
-//! first round. It has the sender's share of the queue. A sender that has received few broadcasts
-//! meanwhile gets a larger next window, so a lone sender soon uses the whole budget.
+//! A sender therefore accepts its own broadcasts in *windows*, each limited to its share of the
+//! queue and ending one gossip interval after its first round. The next window grows if few
+//! broadcasts arrived in the meantime, so a lone sender soon gets the whole budget.
 
 use std::time::{Duration, Instant};
 

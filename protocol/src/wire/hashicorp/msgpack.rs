@@ -1,4 +1,4 @@
-//! MessagePack, as far as Go `memberlist` writes and reads it.
+//! The subset of MessagePack that Go `memberlist` uses.
 //!
 //! This module writes only maps, strings of the "raw" family and the shortest integers. Old nodes
 //! cannot read `str8` and `bin`, so these are never written. It reads everything that Go's codec

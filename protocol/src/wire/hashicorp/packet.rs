@@ -1,8 +1,8 @@
 //! Go's packets: compounds, LZW and CRC (Go `makeCompoundMessage`, `compressPayload`,
 //! `rawSendMsgPacket`, `handleCommand`).
 //!
-//! Two safety limits do not exist in Go: the decompressed content of all layers together must fit a
-//! datagram, and layers are nested at most eight deep.
+//! We add two safety limits that Go lacks: the decompressed content of all layers together must fit
+//! a datagram, and layers are nested at most eight deep.
 
 use std::ops::Range;
 

@@ -1,9 +1,9 @@
-//! Go's streams: each direction has one message without a length before it (Go `readStream`,
+//! Go's streams: each direction carries one message with no length prefix (Go `readStream`,
 //! `readRemoteState`, `sendLocalState`, `readUserMsg`).
 //!
-//! Received bytes are read object by object. An incomplete object shows how many bytes it needs at
-//! least, and is only read again after they have arrived. So reading takes linear time. One safety
-//! limit does not exist in Go: an object has at most 128 KiB, unless it is a compressed message.
+//! Input is parsed one object at a time. To keep parsing linear, an incomplete object reports the
+//! minimum number of bytes it needs, and is only retried once they have arrived. Unlike Go, we
+//! limit objects to 128 KiB, except for compressed messages.
 
 use bytes::{Buf, Bytes, BytesMut};
 

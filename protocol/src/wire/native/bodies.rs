@@ -1,4 +1,4 @@
-//! The bodies of the native format, with their fields in the order of the wire.
+//! Native message bodies, with their fields in wire order.
 
 use std::net::IpAddr;
 

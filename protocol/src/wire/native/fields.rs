@@ -5,8 +5,8 @@
 //! eight bytes, in little-endian order. Byte strings and texts are their length and their bytes.
 //! Values borrow from the input, so no length in the input can allocate memory.
 //!
-//! This code does not call bincode, because it takes half of bincode's time for a message, and
-//! bincode gets no more releases.
+//! We don't use bincode itself, because it takes twice as long per message and is no longer
+//! released.
 
 use crate::field_error::BodyError;
 
