@@ -1,8 +1,7 @@
-//! A transport and its streams as trait objects, so that this crate compiles the node once for all
-//! transports.
+//! Type-erased transports and streams, so that the node is compiled once rather than per transport.
 //!
-//! The crate that polls a future also compiles it, even if its function is not generic. So the
-//! handle gets each large future in a box, from a function that is neither generic nor async.
+//! A future is compiled by the crate that polls it, even if its function isn't generic. To avoid
+//! that, the handle gets large futures boxed, from functions that are neither generic nor async.
 
 use std::any::Any;
 use std::io;

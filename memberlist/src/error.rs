@@ -171,19 +171,18 @@ pub struct SeedResult {
     pub seed: String,
     /// The result of each address that was contacted.
     pub attempts: Vec<Attempt>,
-    /// The reason why the seed has no addresses.
+    /// Why the seed couldn't be resolved to any address.
     pub error: Option<SeedError>,
 }
 
 impl SeedResult {
-    /// Returns whether a node has answered at this seed and admitted this one. It may be this node
-    /// itself: see [`is_own`](Self::is_own).
+    /// Returns whether a node at this seed admitted this one. That may have been this node itself;
+    /// see [`is_own`](Self::is_own).
     pub fn is_joined(&self) -> bool {
         self.attempts.iter().any(|attempt| attempt.result.is_ok())
     }
 
-    /// Returns whether only this node itself answered. That is normal for the first node of a
-    /// cluster.
+    /// Returns whether this node only reached itself, which is normal for a cluster's first node.
     pub fn is_own(&self) -> bool {
         let mut answered = self.attempts.iter().filter(|attempt| attempt.result.is_ok()).peekable();
         answered.peek().is_some() && answered.all(|attempt| attempt.is_own)
@@ -211,7 +210,7 @@ impl fmt::Display for SeedResult {
         }
         f.write_str(&errors.join("; "))?;
 
-        // QUIC answers no TCP connection, and the other transports answer no handshake of QUIC.
+        // QUIC doesn't respond to TCP connections, nor the other transports to QUIC handshakes.
         let is_unreachable = |error: &ExchangeError| {
             matches!(error, ExchangeError::Io { .. } | ExchangeError::Timeout { .. })
         };
@@ -222,19 +221,19 @@ impl fmt::Display for SeedResult {
     }
 }
 
-/// The result of one address of a seed.
+/// The outcome of contacting one seed address.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Attempt {
     /// The address.
     pub addr: SocketAddr,
-    /// The number of members that the peer reported, or the reason of the failure.
+    /// The number of members that the peer reported, or why the attempt failed.
     pub result: Result<usize, ExchangeError>,
     /// Whether this node itself answered at the address.
     pub is_own: bool,
 }
 
-/// The reason why a seed has no addresses.
+/// An error parsing or resolving a seed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SeedError {
@@ -263,17 +262,17 @@ fn describe(results: &[SeedResult]) -> String {
     results.iter().map(line).collect::<Vec<_>>().join("; ")
 }
 
-/// The reason why a leave did not complete.
+/// An error leaving the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaveError {
-    /// The leave message was not sent to enough members in time. The node has left, and sends the
-    /// message until it is shut down.
+    /// The leave message was not sent to enough members in time. The node has left, and keeps
+    /// sending the message until it is shut down.
     #[error(
         "the leave message was not fully sent within {0:?}; some members may report a failure instead"
     )]
     Timeout(Duration),
-    /// The node has left, but some of its broadcasts were not sent in time. The node sends them
+    /// The node has left, but some of its broadcasts were not sent in time. It keeps sending them
     /// until it is shut down.
     #[error("{unsent} broadcasts were not sent within {timeout:?}; leave with a longer timeout")]
     BroadcastsUnsent {
@@ -282,11 +281,11 @@ pub enum LeaveError {
         /// The timeout.
         timeout: Duration,
     },
-    /// The node has left, but some answers to requests have not reached their senders in time. The
-    /// node sends them until it is shut down.
+    /// The node has left, but some responses weren't delivered in time. It keeps sending them until
+    /// it is shut down.
     #[error("{unsent} answers were not delivered within {timeout:?}; leave with a longer timeout")]
     AnswersUnsent {
-        /// The number of answers without a receipt.
+        /// The number of unconfirmed responses.
         unsent: usize,
         /// The timeout.
         timeout: Duration,
@@ -296,7 +295,7 @@ pub enum LeaveError {
     Closed(#[from] Closed),
 }
 
-/// The reason why the meta was not changed.
+/// An error updating this node's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateError {
@@ -308,7 +307,7 @@ pub enum UpdateError {
     Closed(#[from] Closed),
 }
 
-/// The reason why settings were not changed while the node runs.
+/// An error reconfiguring a running node.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReconfigureError {
@@ -320,7 +319,7 @@ pub enum ReconfigureError {
     Closed(#[from] Closed),
 }
 
-/// The reason why a ping has no result.
+/// An error pinging a member.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PingError {
@@ -342,7 +341,7 @@ pub enum PingError {
     Closed(#[from] Closed),
 }
 
-/// The reason why a message was not sent.
+/// An error sending a message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {

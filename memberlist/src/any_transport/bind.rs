@@ -1,4 +1,4 @@
-//! Binds the transport that the settings name.
+//! Binds the configured transport.
 
 #[cfg(any(feature = "_tcp", feature = "_quic"))]
 use super::tls::{TlsConfig, TlsError, TlsFiles};
@@ -18,7 +18,7 @@ pub enum BindError {
     #[doc(hidden)]
     #[error("the transport quic needs certificates; set `dir`, or `cert`, `key` and `ca` in `tls`")]
     MissingTls,
-    /// The settings name certificates for the transport over UDP and TCP.
+    /// Certificates were configured for the UDP and TCP transport, which doesn't use them.
     #[error("the transport net has no TLS; remove `tls`, or use the transport tcp or quic")]
     UnusedTls,
     /// A certificate file cannot be used.
@@ -37,10 +37,10 @@ pub enum BindError {
     #[cfg(feature = "_quic")]
     #[error(transparent)]
     Quic(#[from] crate::quic::BindError),
-    /// The settings name only some certificate files, or both a directory and files.
+    /// The config sets only some of the certificate files, or both files and a directory.
     #[error("`tls` needs either `dir`, or all of `cert`, `key` and `ca`")]
     TlsPaths,
-    /// The settings have fields that only other transports use.
+    /// The config sets fields that only apply to other transports.
     #[error("the transport {kind} has no setting `{}`; remove it, or use another transport", names.join("`, `"))]
     UnusedSettings {
         /// The chosen transport.
@@ -51,10 +51,10 @@ pub enum BindError {
 }
 
 impl AnyTransport {
-    /// Binds the transport that the settings name. The caller must be within a tokio runtime.
+    /// Binds the configured transport. Must be called from within a tokio runtime.
     ///
-    /// The transport reads its certificate files again when they change. QUIC without certificates
-    /// needs a node with keys.
+    /// Certificate files are reloaded when they change. QUIC without certificates requires a node
+    /// with keys.
     ///
     /// # Errors
     /// Fails if the transport is not compiled in, or if the settings, the files or the address
@@ -90,8 +90,7 @@ impl AnyTransport {
         }
     }
 
-    /// Works like [`bind`](Self::bind), but uses these certificates instead of the files of the
-    /// settings.
+    /// Like [`bind`](Self::bind), but uses the given certificates instead of the configured files.
     ///
     /// # Errors
     /// The same as for `bind`.

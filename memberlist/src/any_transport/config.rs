@@ -1,4 +1,4 @@
-//! The settings that choose and bind a transport.
+//! Configuration for selecting and binding a transport.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -61,8 +61,8 @@ impl TryFrom<String> for TransportKind {
     }
 }
 
-/// The settings of an [`AnyTransport`](super::AnyTransport). With the feature `serde`, they can
-/// come from a file.
+/// Configuration for an [`AnyTransport`](super::AnyTransport), which the `serde` feature can load
+/// from a file.
 ///
 /// ```toml
 /// kind = "tcp"
@@ -71,8 +71,8 @@ impl TryFrom<String> for TransportKind {
 /// max_connections_per_source = 64
 /// ```
 ///
-/// All fields are optional in a file, and an unknown field is an error. The fields of
-/// [`tuning`](Self::tuning) stand directly in the same table.
+/// In a file, every field is optional and unknown fields are rejected. The [`tuning`](Self::tuning)
+/// fields are flattened into the same table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TransportConfig {
@@ -86,17 +86,17 @@ pub struct TransportConfig {
     /// In a configuration file, an address without a port uses the bound port.
     pub advertise_addr: Option<SocketAddr>,
     /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other
-    /// transports always show crashes.
+    /// transports always support it.
     pub shows_crashes: bool,
-    /// The certificate files. `tcp` and `quic` can have them, and `net` rejects them. Without them,
-    /// `quic` needs a node with keys.
+    /// The certificate files, which are optional for `tcp` and `quic`, and rejected by `net`.
+    /// Without them, `quic` requires a node with keys.
     pub tls: Option<TlsPaths>,
-    /// The limits and timeouts that differ from the transport's defaults. Default: none.
+    /// Overrides for the transport's limits and timeouts. Default: none.
     pub tuning: TransportTuning,
 }
 
 impl TransportConfig {
-    /// Creates the settings of a transport without certificates.
+    /// Creates a transport config without certificates.
     pub fn new(kind: TransportKind, bind_addr: SocketAddr) -> Self {
         Self {
             kind,
@@ -137,7 +137,7 @@ pub struct TlsPaths {
     /// The private key of the certificate.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_empty"))]
     pub key: PathBuf,
-    /// The certificates of the CAs whose nodes are accepted.
+    /// The trusted CA certificates.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_empty"))]
     pub ca: PathBuf,
     /// The revocation lists of the CAs. Default `None`.
@@ -150,7 +150,7 @@ pub struct TlsPaths {
 }
 
 impl TlsPaths {
-    /// Names the files, without revocation lists and bound names.
+    /// Uses the given files, without revocation lists or name binding.
     pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
         Self {
             dir: None,
@@ -162,7 +162,7 @@ impl TlsPaths {
         }
     }
 
-    /// Names the directory of the files, without bound names.
+    /// Uses the files in the given directory, without name binding.
     pub fn in_dir(dir: impl Into<PathBuf>) -> Self {
         Self { dir: Some(dir.into()), ..Self::new("", "", "") }
     }

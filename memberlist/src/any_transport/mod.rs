@@ -1,4 +1,4 @@
-//! A transport that is chosen at run time, for example by a settings file.
+//! A transport selected at run time, for example by a configuration file.
 
 mod bind;
 mod config;
@@ -119,7 +119,7 @@ impl AnyTransport {
         }
     }
 
-    /// Returns the bound address with its port. If there are several, this is the first one.
+    /// Returns the bound address and port, or the first one if there are several.
     pub fn local_addr(&self) -> SocketAddr {
         match self {
             // `bind` rejects settings without an address.
@@ -137,7 +137,7 @@ impl AnyTransport {
         dispatch!(self, |inner| inner.stats().counts().collect())
     }
 
-    /// Returns the handle that replaces the certificates. The transport over UDP and TCP has none.
+    /// Returns a handle for replacing the certificates, or `None` for the UDP and TCP transport.
     #[cfg(any(feature = "_tcp", feature = "_quic"))]
     pub fn reloader(&self) -> Option<&tls::Reloader> {
         match self {
@@ -150,8 +150,8 @@ impl AnyTransport {
         }
     }
 
-    /// Writes the metrics of TCP or QUIC to the current recorder. From the first call on, the node
-    /// no longer does that.
+    /// Writes the TCP or QUIC metrics to the current recorder. Once you call this, the node stops
+    /// recording them itself.
     #[cfg(feature = "metrics")]
     pub fn record_metrics(&self) {
         match self {

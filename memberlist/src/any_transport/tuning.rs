@@ -9,9 +9,9 @@ macro_rules! tuning {
     ($($(#[cfg($feature:meta)])? $field:ident: $type:ty,)*) => {
         /// The limits and timeouts in a [`TransportConfig`](super::TransportConfig).
         ///
-        /// Each field replaces the field of the same name in `NetConfig`, `TcpConfig` or
-        /// `QuicConfig`, which describe them. `None` keeps the transport's default. A field that
-        /// the chosen transport lacks is an error.
+        /// Each field overrides the one with the same name in `NetConfig`, `TcpConfig` or
+        /// `QuicConfig`, where it is documented. `None` keeps the default. Setting a field that the
+        /// selected transport doesn't have is an error.
         #[derive(Clone, PartialEq, Eq, Debug, Default)]
         #[non_exhaustive]
         pub struct TransportTuning {

@@ -1,5 +1,5 @@
-//! Validates the settings that need no transport. `handle::builder::check` validates the others
-//! when the node starts.
+//! Validates the transport-independent settings. `handle::builder::check` validates the rest at
+//! startup.
 
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::{ConfigError, ConfigFault, NodeId};

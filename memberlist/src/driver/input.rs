@@ -1,7 +1,7 @@
-//! Waits for the next input of the driver.
+//! Waits for the driver's next input.
 //!
-//! The sources take turns in being checked first, so a busy one starves no other. `select!` would
-//! draw the order at random, and a run on the in-memory network would then not repeat.
+//! Sources are polled round-robin, so that a busy one can't starve the others. `select!` would
+//! randomize the order, making runs on the in-memory network nondeterministic.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,9 +1,9 @@
-//! Calls the notifications of the delegate.
+//! Delivers notifications to the delegate.
 //!
-//! Notifications may block, so they run on [other threads](crate::blocking). A blocked worker
-//! thread can delay the sockets and timers of the whole runtime, even if other workers are idle.
-//! The other members would then suspect this node. The calls are made one at a time, in order. They
-//! use a thread only while there are notifications.
+//! Notifications may block, and one blocked worker can stall the whole runtime's sockets and timers
+//! even while other workers are idle, which would get this node suspected. They therefore run on
+//! [other threads](crate::blocking), one at a time and in order, holding a thread only while
+//! notifications are pending.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -53,8 +53,8 @@ impl Driver {
             let response = result.unwrap_or_else(StreamResponse::Failed);
             shared.commands.tell(Command::StreamDone(id, response)).await;
         };
-        // If the log level disables `span`, the task would lose the parent spans as well. So the
-        // task also gets the current span.
+        // Also attach the current span, or the task would lose its parent spans when the log level
+        // disables `span`.
         self.streams.spawn(task.boxed().instrument(span).in_current_span());
     }
 }

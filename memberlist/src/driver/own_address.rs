@@ -1,4 +1,4 @@
-//! Follows changes of this node's address.
+//! Tracks changes to this node's address.
 //!
 //! The advertised address may change while the node runs, by DHCP or because the network started
 //! after the node. The transport is asked for the address when the machine's addresses change,

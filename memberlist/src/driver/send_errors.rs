@@ -1,8 +1,8 @@
-//! Decides which errors of packets need a warning.
+//! Decides which packet send errors deserve a warning.
 //!
-//! Dials fail for a moment in each restart: the leave message may still be on its way, and a
-//! transport repeats the error until its backoff ends. So a failed dial is logged only if the same
-//! member keeps failing, and has not left.
+//! Dials fail briefly whenever a peer restarts: its leave message may still be in flight, and the
+//! transport repeats the error until its backoff expires. We only log a failed dial if the member
+//! keeps failing and hasn't left.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;

@@ -1,11 +1,10 @@
-//! Handles the timers of the state machine, after the packets that have already arrived.
+//! Fires the state machine's timers only after processing packets that have already arrived.
 //!
-//! After a pause of the process, answers may wait in a socket's buffer. If the timers ran first,
-//! this node would suspect members that have answered. A socket returns its packets only after the
-//! runtime has checked it.
+//! After a process pause, replies may be sitting in a socket buffer, invisible until the runtime
+//! polls the socket. Firing timers first would make this node suspect members that did reply.
 //!
-//! An answer is still missed if another task or thread must pass it on first, as with TCP and QUIC.
-//! The state machine's contact checks and its verification of deaths limit the effect.
+//! A reply can still be missed if another task or thread has to forward it, as with TCP and QUIC.
+//! The state machine's contact checks and death verification limit the damage.
 
 use std::future::poll_fn;
 use std::task::Poll;

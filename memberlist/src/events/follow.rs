@@ -1,8 +1,8 @@
-//! Followers of the published view: readers that need the latest record and state of each member,
-//! and not each event.
+//! Followers: readers of the published view that need each member's latest record and state rather
+//! than every event.
 //!
-//! A follower has no queue. The node's task only marks the names that have changed, and the
-//! follower reads their current values. So a slow follower misses nothing, and uses bounded memory.
+//! Instead of queueing events, the node's task marks the names that changed, and the follower reads
+//! their current values. A slow follower therefore always catches up, in bounded memory.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -1,8 +1,8 @@
 //! Publishes events to the view and to subscribers.
 //!
-//! The node's task applies each event to the *view*, the published list of members. Under the same
-//! lock, it adds the event to every subscriber's queue. So the events after a snapshot always
-//! continue from this snapshot. The lock is never held across a callback or an await.
+//! A subscriber's events must continue exactly where its snapshot ends. The node's task therefore
+//! applies each event to the *view* (the published member list) and to every subscriber's queue
+//! under one lock, which is never held across a callback or an await.
 //!
 //! Most calls hold the lock for the events of one turn, and a merge has at most 256 records in a
 //! turn. The other long hold is for the list of all members. The first reader after a change copies
@@ -103,9 +103,8 @@ impl Hub {
         left_seeds.note_lookup(seed, group, addrs, view.unsorted());
     }
 
-    /// Applies the events of one turn of the state machine under one lock, and queues those for
-    /// subscribers. So no reader sees a part of a change, such as a live member whose state is
-    /// already gone.
+    /// Applies and queues one state machine turn's events under a single lock, so that readers
+    /// never see a partial change, such as a live member whose state is already gone.
     pub(crate) fn apply(&self, own: &NodeId, events: &[MembershipEvent]) {
         let mut state = lock(&self.state);
         for event in events {

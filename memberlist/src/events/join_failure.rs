@@ -1,4 +1,4 @@
-//! The reason why this node has no other members, for its health and its metrics.
+//! Records why this node is alone, for health reports and metrics.
 
 use memberlist_protocol::Finding;
 

@@ -12,7 +12,7 @@ pub(super) const MAX_MARKED: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    /// The names that have changed. `None` stands for all names.
+    /// The names that have changed, or `None` for all of them.
     pub(super) names: Option<BTreeSet<NodeId>>,
     pub(super) is_closed: bool,
     pub(super) waker: Option<Waker>,

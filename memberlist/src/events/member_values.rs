@@ -17,19 +17,19 @@ use crate::events::follow::{Current, Follower};
 type Run = Option<Option<RunId>>;
 type Derive<V> = Box<dyn FnMut(&Member, &MemberState) -> Option<V> + Send>;
 
-/// A change of a member's value: see
+/// A change to a member's derived value, reported by
 /// [`Memberlist::member_values`](crate::Memberlist::member_values).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ValueChange<V> {
-    /// The member has a value now. It has joined, has restarted, or had no value before.
+    /// The member joined, restarted, or gained a value.
     Insert(NodeId, V),
-    /// The member has this value instead of the one that was reported last.
+    /// The member's value changed to this one.
     Update(NodeId, V),
-    /// The member is gone, has restarted, or has no value any more. This was its last value.
+    /// The member departed, restarted, or no longer has a value. Holds its last value.
     Remove(NodeId, V),
 }
 
-/// The changes of the members' values: see
+/// Yields changes to each member's derived value. Created by
 /// [`Memberlist::member_values`](crate::Memberlist::member_values).
 ///
 /// It is also a [`Stream`] of these changes.

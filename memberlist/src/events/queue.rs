@@ -1,5 +1,5 @@
-//! The queue of one subscriber. If it is full, a new snapshot with the number of missed events
-//! replaces its events.
+//! A subscriber's event queue. On overflow, its contents are replaced by a snapshot and a count of
+//! missed events.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! The published view: the members that the handle's readers see.
 //!
-//! Members are stored in the order of their arrival. Only their indexes are sorted by name, so that
-//! a new member needs little memory and moves little data. `by_name` always has each index once.
+//! Members are stored in arrival order and only their indexes are sorted by name, so an insert
+//! takes little memory and moves little data. `by_name` contains each index exactly once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Accepts the streams that peers open, within the limits of this node.
+//! Admission control for inbound streams.
 //!
 //! In a join burst, a seed serves a limited number of streams at a time, and asks the other peers
 //! to retry. The treatment of a new stream depends on the number of open ones:
@@ -9,14 +9,14 @@
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!
-//! Multiplexed streams have a limit of their own, and so have streams with one message or request.
-//! So neither takes streams from the protocol. For a push/pull, the state machine chooses the retry
-//! delay, and the members that the `busy` answer names.
+//! Multiplexed and single-call streams each have their own limit, so neither can starve the
+//! protocol. For a push/pull, the state machine picks the retry delay and the members to suggest in
+//! the `busy` reply.
 //!
-//! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`,
-//! and then gets `busy`. Go nodes cannot read this answer. So their push/pulls wait for up to a
-//! third of `stream_timeout`, and then get an error. That leaves most of the 10 s that a Go node
-//! allows for the exchange. The Go node's application decides whether to retry.
+//! A native push/pull is queued for up to a thirtieth of `stream_timeout` before it gets `busy`. Go
+//! nodes don't understand that reply, so theirs wait for up to a third of `stream_timeout` and then
+//! get an error, which their application may retry. This leaves most of the 10 s that Go allows for
+//! the exchange.
 //!
 //! Joins that got a `busy` answer count in `Stats::joins_deferred`. Other rejected push/pulls, also
 //! those of Go nodes, count as `DropReason::TooManyPushPulls`. All other rejected requests, and
@@ -331,8 +331,8 @@ async fn finish(
 
 /// Asks a peer to retry.
 ///
-/// This node has not checked for which node the request is meant. The peer may belong to another
-/// cluster. So the answer names no members that the peer could ask instead.
+/// Don't suggest other members: we haven't checked which node the request is for, so the peer may
+/// belong to another cluster.
 async fn answer_busy(channel: &mut Channel, context: &StreamContext) -> Result<(), ChannelError> {
     context.drops.streams.add_one();
     let busy = Busy { retry_after: RETRY_AFTER, others: Vec::new() };
@@ -346,7 +346,7 @@ async fn answer_busy(channel: &mut Channel, context: &StreamContext) -> Result<(
 /// Explains to a peer why its label or encryption was rejected, without revealing the right label
 /// or key.
 ///
-/// The peer's users read the text. So the words "the peer" in it mean this node.
+/// This text is shown to the peer's users, so "the peer" in it means this node.
 async fn explain_rejection(
     channel: &mut Channel,
     context: &StreamContext,

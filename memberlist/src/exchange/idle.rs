@@ -1,5 +1,5 @@
-//! Idle streams, which show that the peer's process has exited. The state machine decides what
-//! follows from their end.
+//! Detects a peer's process exit by holding an idle stream open. The state machine decides what to
+//! do when it closes.
 //!
 //! A stream begins with a request and its response. After that, it carries single bytes:
 //! keepalives, and a goodbye before it is closed on purpose. Each stream has a task of its own,
@@ -66,8 +66,7 @@ impl IdleStreams {
     }
 }
 
-/// Keeps the idle stream of another member, in a task of its own. So the stream does not count as
-/// served.
+/// Holds another member's idle stream on a separate task, so that it doesn't count as being served.
 pub(super) async fn accept(
     transport: &dyn DynTransport,
     mut channel: Channel,

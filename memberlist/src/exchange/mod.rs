@@ -1,9 +1,8 @@
-//! The exchanges over streams: one module for each kind, and the two matches that choose among
-//! them.
+//! Stream exchanges: one module per kind, and the two matches that dispatch to them.
 //!
-//! An exchange of the protocol, such as a push/pull, has a stream and a task of its own. So neither
-//! a large state nor a slow peer delays the node. The application's reliable messages and requests
-//! share one stream to each member: see [`call`] and [`multiplex`].
+//! A large state or a slow peer must not stall the node, so each protocol exchange, such as a
+//! push/pull, gets its own stream and task. Reliable messages and requests share one stream per
+//! member; see [`call`] and [`multiplex`].
 //!
 //! [`start`] runs the exchanges that the state machine requests. [`Server::answer`] serves those
 //! that peers start, within the limits of [`accept`]. Three [`topics`] do not reach that match:

@@ -1,4 +1,4 @@
-//! Pings over a stream, and the check whether a process listens.
+//! Pings over a stream, and checks whether a peer's process is listening.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Limits the calls that are on their way to one member. Further calls wait at the sender.
+//! Limits in-flight calls per member, and queues the rest at the sender.
 //!
-//! So a slow application at the member holds up its senders, and does not use all of the member's
-//! streams and memory.
+//! A slow application thus applies backpressure instead of exhausting its node's streams and
+//! memory.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

@@ -1,7 +1,7 @@
 //! Peers whose keys differ from this node's.
 //!
-//! A host that restarts has old keys for a few round trips, which needs no action. So the log and
-//! `health` report a mismatch only if no transfer of a key resolves it in time.
+//! A restarted host has stale keys for a few round trips, which is harmless. The log and `health`
+//! only report a mismatch if a key transfer doesn't resolve it in time.
 //!
 //! The delay is half of `protocol.stream_timeout`, and applies only with a join key or a keyring
 //! file. A rejected join is always reported immediately.

@@ -1,4 +1,4 @@
-//! The times at which a node [spreads](super::spread) its history.
+//! Schedules when a node [spreads](super::spread) its key history.
 
 use std::sync::Mutex;
 use std::time::Duration;

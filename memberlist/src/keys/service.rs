@@ -186,8 +186,8 @@ impl KeyService {
 
     /// Returns the largest possible size of the other side of a lockout.
     ///
-    /// With a join key, no absence causes a lockout. So failed members do not count, but only the
-    /// hosts that have shown other keys, such as an excluded one.
+    /// With a join key, absence never causes a lockout, so count only hosts seen with different
+    /// keys (such as an excluded host), not failed members.
     pub(crate) fn max_hosts_with_other_keys(&self) -> usize {
         let Some(keys) = self.local() else { return usize::MAX };
         let hosts = keys.mismatches.lasting().len();

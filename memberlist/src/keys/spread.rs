@@ -9,7 +9,7 @@
 //! - It has just received such an update, which other members may lack too.
 //! - It has had no exchange yet, or expects members that only its last run has listed.
 //!
-//! So a cluster with one key sends nothing.
+//! A cluster with a single key therefore sends nothing.
 
 use memberlist_protocol::{Member, Peer, Shown};
 

@@ -1,4 +1,4 @@
-//! Checks and adapts the settings for keys before a node starts.
+//! Validates and adjusts the encryption config before a node starts.
 
 use memberlist_protocol::keys::KeyId;
 use memberlist_security::Keyring;

@@ -1,5 +1,4 @@
-//! The part that keys play in the node's streams: the topics about keys, the offers within a
-//! push/pull, and the repairs after a rejection.
+//! Key handling on streams: key topics, offers during a push/pull, and repair after a rejection.
 
 use memberlist_protocol::wire::stream::{MessageFrames, RemoteState, StreamItem};
 use memberlist_protocol::wire::topics;
@@ -71,7 +70,7 @@ impl KeyService {
 
     /// Returns whether a rejected stream for calls should be opened once more.
     ///
-    /// Two hosts can meet under a join key just before one of them gets the traffic key. So a node
+    /// Two hosts can meet under a join key just before one of them gets the traffic key, so a node
     /// with a join key compares the keys after a rejection.
     pub(crate) async fn repair_call(
         &self,

@@ -1,11 +1,10 @@
 //! Lets a member finish sending its primary key to joiners before it removes their key.
 //!
-//! A node of a release up to 0.1.4 gets the key only after its join.
+//! Nodes running 0.1.4 or earlier only receive the key after joining.
 //!
-//! Such a node can join with the old key just before a rotation removes that key. No key is sent
-//! under a removed one, so the joiner would be a member that is locked out. The removal therefore
-//! waits for the transfers that have begun. A later joiner waits for the removal, and is then
-//! rejected.
+//! If one joins just before a rotation removes its key, it would be locked out, because keys are
+//! never sent under a removed key. Removal therefore waits for transfers in progress, while later
+//! joiners wait for the removal and are then rejected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,8 +14,8 @@
 //! A wrong label or key is a [`LayerError`], which is never mistaken for the end of a stream. The
 //! node counts these errors by reason, and logs them at a limited rate with the sender's address.
 //!
-//! The label and the encryption each have one switch for outgoing data and one for incoming data.
-//! So a running cluster can get a label or keys step by step.
+//! Labels and encryption have separate inbound and outbound switches, so either can be rolled out
+//! gradually in a running cluster.
 //!
 //! Encrypted data is called *sealed*: it is encrypted and authenticated with a key of the cluster.
 //! To *open* it means to decrypt and verify it. All members share the keys, so encryption does not

@@ -100,7 +100,7 @@ impl Sealing {
         self.0.as_ref().is_some_and(|keys| keys.encrypt_outgoing.load(Ordering::Relaxed))
     }
 
-    /// Returns whether a new stream of this node would use this key. `None` stands for plaintext.
+    /// Returns whether a new outbound stream would use this key. `None` means plaintext.
     pub(crate) fn would_seal_with(&self, key: Option<KeyName>) -> bool {
         let current = if self.seals_outgoing() { self.primary() } else { None };
         key == current

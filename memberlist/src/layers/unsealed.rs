@@ -1,5 +1,5 @@
-//! Replaces encryption in builds without it: nothing is encrypted, and encrypted data is rejected
-//! with its own error.
+//! A stub for builds without encryption, which sends plaintext and rejects encrypted data with a
+//! dedicated error.
 
 use memberlist_protocol::wire::WireFormat;
 use memberlist_security::Label;

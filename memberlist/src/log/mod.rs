@@ -1,4 +1,4 @@
-//! The log of a node. Each kind of line has a rate limit, so that peers cannot fill a disk.
+//! Logging. Each kind of message is rate limited, so that peers can't fill the disk.
 //!
 //! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs
 //! the operator's attention. `error` reports a panic of the application.

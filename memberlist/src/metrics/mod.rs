@@ -1,17 +1,15 @@
-//! Metrics of a node, for the `metrics` facade.
+//! Node metrics, reported through the `metrics` facade.
 //!
-//! A node writes to the global recorder that the process installed **before the node was started**,
-//! or to its own recorder. The cargo feature `metrics` supports programs with version 0.24 of the
-//! crate `metrics`. The feature `metrics-0-25` supports version 0.25 as well. Both features are on
-//! by default. [The manual](crate::guide::metrics) shows how to export the metrics.
+//! Install the global recorder **before starting the node**, or give the node its own. The
+//! `metrics` feature supports version 0.24 of the `metrics` crate, and `metrics-0-25` adds version
+//! 0.25. Both are on by default. [The manual](crate::guide::metrics) shows how to export the
+//! metrics.
 //!
-//! [`CATALOGUE`] lists every metric. The manual has the same list as a table, with the names of the
-//! Go library.
+//! [`CATALOGUE`] lists every metric. The manual has the same list with the Go equivalents.
 //!
-//! Counters and gauges are updated when something happens at the node, at most once per
-//! [`Metrics::interval`]. There is no separate timer, but even an idle node sends probes.
-//! Histograms are recorded at once. Without the cargo feature `metrics`, this module does not
-//! exist.
+//! Histograms are recorded immediately. Counters and gauges are updated on node activity, at most
+//! once per [`Metrics::interval`]; there is no separate timer, but even an idle node sends probes.
+//! This module requires the `metrics` feature.
 //!
 //! ```
 //! use memberlist::{Config, metrics::Metrics};
@@ -44,19 +42,16 @@ pub(crate) use series::{Meter, Open, Stamp};
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Labels on all metrics of this node, such as the names of the node and its cluster. Default:
-    /// none.
+    /// Labels added to every metric, such as the node and cluster names. Default: none.
     ///
-    /// If several nodes of one process share a recorder, they need different labels. On a metric
-    /// that has its own label of the same name, such as `role`, the node's label is `node_role`.
+    /// Nodes that share a recorder need distinct labels. A label that collides with one of a
+    /// metric's own gets a prefix, so `role` becomes `node_role`.
     pub labels: Vec<(String, String)>,
-    /// A recorder of `metrics` 0.24 for this node only. Default: the global recorder at the start
-    /// of the node.
+    /// A `metrics` 0.24 recorder for this node only. Default: the global recorder at node startup.
     pub recorder: Option<Arc<dyn Recorder + Send + Sync>>,
-    /// The shortest time between two updates of counters and gauges. Default: 5 s.
+    /// The minimum interval between counter and gauge updates. Default: 5 s.
     ///
-    /// With an interval of zero, they are updated after everything that happens at the node. An
-    /// update takes some microseconds.
+    /// Zero updates them after every event. An update takes a few microseconds.
     pub interval: Duration,
     scope: Option<Scope>,
 }
@@ -73,14 +68,13 @@ impl Metrics {
         Self { labels, ..Self::default() }
     }
 
-    /// Sets a recorder of `metrics` 0.24 for this node only.
+    /// Sets a `metrics` 0.24 recorder for this node only.
     pub fn with_recorder(mut self, recorder: impl Recorder + Send + Sync + 'static) -> Self {
         self.recorder = Some(Arc::new(recorder));
         self
     }
 
-    /// Sets a recorder for this node only, of any version of `metrics` that a cargo feature
-    /// supports.
+    /// Sets a recorder for this node only, using any supported version of `metrics`.
     ///
     /// The node calls `scope` each time it registers or updates metrics. `scope` must call the
     /// given function within `metrics::with_local_recorder`. For a version whose recorder `scope`

@@ -1,7 +1,7 @@
-//! Registers series at the node's recorder, and keeps them there.
+//! Keeps series registered with the node's recorder.
 //!
-//! An exporter may remove a series that has not changed for a while. The handle of that series then
-//! writes nowhere, without an error. So a series is registered again when it has a new value.
+//! An exporter may evict an idle series, after which writes to its handle are silently lost. We
+//! therefore register a series again when its value changes.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};

@@ -2,8 +2,8 @@
 //!
 //! The state machine counts in plain integers. After an event, the driver passes a [`Sample`] of
 //! them to the [`Meter`], at most once per [`Metrics::interval`]. The meter adds only the
-//! increments to its counters. So several nodes of one process may share a counter, and a restarted
-//! node continues the old count.
+//! increments to its counters, so nodes in one process can share a counter, and a restarted node
+//! continues the old count.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

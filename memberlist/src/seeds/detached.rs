@@ -1,8 +1,7 @@
 //! Runs blocking calls on threads that the runtime does not wait for.
 //!
-//! When a tokio runtime ends, it waits for its own blocking threads. A name lookup by the system
-//! cannot be cancelled, and can take 30 s. On such a thread, it would delay the exit of the program
-//! by this time.
+//! A tokio runtime waits for its blocking threads at shutdown. A system name lookup can't be
+//! cancelled and may take 30 s, so running it there could delay program exit by that long.
 
 use std::io;
 use std::thread;

@@ -1,4 +1,4 @@
-//! Explains why a seed of the right form can never have an address.
+//! Explains why a well-formed seed can never resolve.
 //!
 //! A resolver would only report that the name does not exist, or fail with an error of its own.
 

@@ -97,8 +97,8 @@ fn rng() -> Result<StdRng, String> {
 
 /// Draws the addresses one after the other, each with a probability in proportion to its weight.
 ///
-/// So nodes that start together contact different members first. The method is weighted sampling by
-/// exponential variates (Efraimidis and Spirakis).
+/// This makes nodes that start together contact different members first. The method is weighted
+/// sampling by exponential variates (Efraimidis and Spirakis).
 fn shuffled(found: Vec<Weighted>, rng: &mut StdRng) -> Vec<SocketAddr> {
     let mut drawn: Vec<(f64, SocketAddr)> = Vec::new();
     for (addr, weight) in found {

@@ -7,8 +7,8 @@ use crate::seeds::target::{Target, Weighted};
 
 /// Returns the addresses of the first target that the system resolves.
 ///
-/// A lookup cannot be cancelled, and all nodes of the process share few threads. So the targets are
-/// tried in turn.
+/// Targets are tried one at a time, because lookups can't be cancelled and all nodes in the process
+/// share a few threads.
 ///
 /// # Errors
 /// Returns a string with the last reason if the system resolves none.

@@ -1,8 +1,8 @@
 //! Replay protection for encrypted streams.
 //!
-//! The first frame announces that the opener answers a challenge. The acceptor then sends random
-//! bytes, and acts on the request only after the opener has returned them. Releases up to 0.1.1
-//! ignore the announcement, and make none.
+//! The opener's first frame announces that it supports challenges. The acceptor sends random bytes,
+//! and acts on the request only once they are echoed back. Releases up to 0.1.1 neither send nor
+//! honour the announcement.
 
 use memberlist_protocol::keys::Nonce;
 use memberlist_protocol::wire::stream::StreamItem;

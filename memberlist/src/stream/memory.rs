@@ -1,13 +1,12 @@
-//! Limits the memory of streams. A node has one limit for the protocol and one for the application.
+//! Bounds stream memory, with separate limits for the protocol and the application.
 //!
-//! A stream reserves memory for each part that it receives. It returns the memory when its message
-//! is delivered or merged. If several streams each held a part of the limit and waited for the
-//! rest, they would wait for ever. So one stream at a time may exceed the limit, in the order of
-//! arrival. It then returns its share of the common memory.
+//! A stream reserves memory as data arrives, and releases it once the message is delivered or
+//! merged. Streams that each held part of the budget while waiting for more would deadlock, so one
+//! at a time, in arrival order, may exceed the limit. That stream returns its share to the common
+//! pool.
 //!
-//! All streams together hold at most the limit and one message. While other streams wait for
-//! memory, the stream that exceeds the limit must finish within half of `stream_timeout`. Otherwise
-//! it is ended.
+//! Total usage never exceeds the limit plus one message. While others are waiting, the stream that
+//! is over the limit is closed unless it finishes within half of `stream_timeout`.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;

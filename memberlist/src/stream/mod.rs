@@ -1,4 +1,4 @@
-//! Streams and their messages. This module has no kind of exchange; `exchange` has all of them.
+//! Streams and their messages. The exchanges built on them are in `exchange`.
 //!
 //! The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
 //! [`open`] starts a stream, and [`channel`] sends and receives its messages.

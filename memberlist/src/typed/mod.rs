@@ -1,6 +1,6 @@
-//! Values of any serde type as meta, messages and requests.
+//! Use any serde type in metadata, messages and requests.
 //!
-//! Use [`msgpack`]. It stores the names of fields, so types can change during a rolling upgrade.
+//! Prefer [`msgpack`], which stores field names so that types can evolve during a rolling upgrade.
 //!
 //! ```
 //! use memberlist::typed::msgpack;
@@ -31,7 +31,7 @@
 //! the crate `bincode`, version 2, with its standard configuration. Both sides need exactly the
 //! same type:
 //!
-//! - A new field fails in both directions, even with `#[serde(default)]`. So does
+//! - A new field fails in both directions, even with `#[serde(default)]`, as does
 //!   `skip_serializing_if`.
 //! - A changed type can give a wrong value without an error: `8080_u16` decodes as `4040_i32`.
 //! - Types with `#[serde(tag)]`, `untagged` or `flatten` never decode.
@@ -76,8 +76,8 @@ pub enum EncodeError {
     },
 }
 
-/// Received bytes are not the encoding of the expected type. Perhaps another application or version
-/// has sent them.
+/// The bytes couldn't be decoded as the expected type, perhaps because another application or
+/// version sent them.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{len} bytes are no valid `{type_name}`: {reason}")]
 #[non_exhaustive]

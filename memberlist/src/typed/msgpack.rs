@@ -1,5 +1,5 @@
-//! Values as MessagePack with the names of their fields. Nodes with different versions of a type
-//! can read each other.
+//! MessagePack encoding with field names, so that nodes with different versions of a type can
+//! interoperate.
 //!
 //! ```
 //! use memberlist::typed::msgpack;

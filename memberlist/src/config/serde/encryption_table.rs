@@ -1,7 +1,7 @@
-//! The table `encryption` of a settings file, before its key files are read.
+//! A configuration file's `encryption` table, before its key files are loaded.
 //!
-//! Loading can create a keyring file, so it follows the validation of all settings. The agent
-//! applies its flags before both steps. These types are not a stable API.
+//! Loading can create a keyring file, so the whole config is validated first. The agent applies its
+//! flags before both steps. These types are not a stable API.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -49,8 +49,7 @@ pub enum EncryptionTableError {
 }
 
 impl EncryptionTable {
-    /// Returns whether a key stands in the place of a path. An ordinary path can be valid base64
-    /// too.
+    /// Returns whether a key was given instead of a path. An ordinary path can be valid base64 too.
     pub fn is_pasted_key(path: &Path) -> bool {
         let text = path.to_str().unwrap_or_default().trim();
         if SecretKey::from_base64(text).is_err() || path.exists() {

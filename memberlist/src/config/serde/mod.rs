@@ -1,10 +1,10 @@
-//! Reads and writes the settings of a node (cargo feature `serde`).
+//! Serializes and deserializes the node config (`serde` feature).
 //!
-//! The settings of the protocol are below `protocol`, keys below `encryption`, and the labels of
-//! metrics below `metrics`.
+//! Protocol settings go under `protocol`, keys under `encryption`, and metric labels under
+//! `metrics`.
 //!
-//! The parser is written by hand. So it supports presets, suggests the right name for a misspelt
-//! field, and reports all errors at once. A test compares its list of fields with the struct.
+//! The parser isn't derived, so that it can support presets, suggest corrections for misspelt
+//! fields, and report all errors at once. A test checks its field list against the struct.
 
 #[cfg(feature = "encryption")]
 mod encryption;

@@ -10,19 +10,18 @@ use super::read_config;
 use crate::log::macros::warn;
 use crate::{Config, TransportConfig};
 
-/// The settings of a node and of its transport, from one file (cargo feature `serde`).
+/// A node's config and its transport config, loaded from one file (`serde` feature).
 ///
-/// The file has the fields of [`Config`] at its top, and those of [`TransportConfig`] in the table
-/// `transport`. An unknown field is an error. The table `agent` has flags of the agent, and is
-/// skipped. Flags for keys, certificates or a label are an error too, since a program would start
-/// without them. Each other flag that would affect the node causes a warning.
+/// [`Config`] fields go at the top level and [`TransportConfig`] fields in the `transport` table.
+/// Unknown fields are rejected. The `agent` table, which holds the agent's flags, isn't applied:
+/// key, certificate and label flags in it are errors, because your program would start without
+/// them, and other flags that would affect the node log a warning.
 ///
 /// To catch keys pasted in place of a path, a key file path that looks like a random base64 key is
 /// rejected unless the file exists. If it doesn't end in `=`, an existing parent directory other
 /// than `.` or `/` is enough. You can always prefix a relative path with `./`.
 ///
-/// A file that several nodes share can omit `name`. The program then sets `config.name` before the
-/// start.
+/// To share a file between nodes, omit `name` and set `config.name` before starting each one.
 ///
 /// [The manual](crate::guide::operating#loading-the-file-in-a-program) has an example.
 #[derive(Clone, Debug)]

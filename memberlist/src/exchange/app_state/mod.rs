@@ -110,8 +110,7 @@ pub(crate) async fn serve(
         Err(error) => return channel.send_error(&error.to_string()).await.and(Err(error)),
     };
     let states = &shared.app_states;
-    // The reply drops the state unless it is sent. So the state uses no memory while this node
-    // waits for the peer.
+    // The reply drops the state unless it is sent, freeing its memory while we wait for the peer.
     let Reply { answer, state, wanted } = Reply::new(&question, state, states.held(&question.from));
     channel.respond(DONE, answer).await?;
     if let Some(state) = state {

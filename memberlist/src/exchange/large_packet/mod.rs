@@ -1,10 +1,9 @@
 //! Sends packets that are too large for some paths.
 //!
-//! A path may lose large packets without an error, because its MTU is small, fragments are dropped,
-//! and no ICMP message arrives. So this node checks whether large packets arrive. A moment after it
-//! has sent a large packet, it sends a copy over a stream, and the receiver answers whether the
-//! packet had arrived. If the path carries large packets, it is not checked again for ten minutes.
-//! If the path loses them, large packets are sent over streams only. Small packets need no check.
+//! A path with a small MTU silently loses large packets if it drops fragments and ICMP messages. To
+//! detect this, the node follows a large packet with a copy over a stream, and the receiver reports
+//! whether the original arrived. A working path isn't checked again for ten minutes, while a lossy
+//! one switches to streams for large packets. Small packets aren't checked.
 
 pub(crate) mod paths;
 

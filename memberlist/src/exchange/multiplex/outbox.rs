@@ -1,4 +1,4 @@
-//! The entries that one side of a multiplexed stream has still to write, and their order.
+//! Queues and orders the outgoing entries on one side of a multiplexed stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::entry::{Entry, PIECE_BYTES, Start};
 
-/// Each batch has signals, then starts, then one piece. So a large payload and many small ones
+/// Each batch has signals, then starts, then one piece, so that a large payload and many small ones
 /// share the bandwidth.
 #[derive(Default)]
 pub(super) struct Outbox {

@@ -1,7 +1,7 @@
-//! The resources for which the calls of all streams wait.
+//! Shares resources fairly among the calls on all streams.
 //!
-//! Each resource serves its waiters in the order of their arrival, and only one call of each sender
-//! waits there. So the senders take turns, however many calls each of them has open.
+//! Each resource has a FIFO queue that holds at most one call per sender, so senders take turns no
+//! matter how many calls they have open.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The identifiers of delivered messages.
+//! Remembers delivered message IDs to detect duplicates.
 //!
 //! Identifiers are random and differ for each receiver, so an attacker cannot block a message by
 //! sending its identifier first.
@@ -57,9 +57,8 @@ pub(super) type Delivery = Arc<OnceCell<()>>;
 
 /// The messages that were delivered last, or are being delivered.
 ///
-/// If there are too many identifiers, the source with the most identifiers loses its oldest one. So
-/// no source can displace the identifiers of sources with fewer. Idle sources lose identifiers
-/// first, or former members would fill the table.
+/// When the table is full, the source with the most IDs loses its oldest, so a busy source can't
+/// displace a quieter one. Idle sources are evicted first, or former members would fill the table.
 #[derive(Default)]
 pub(super) struct Delivered(Mutex<Remembered>);
 

@@ -5,8 +5,8 @@ use siphasher::sip128::SipHasher13;
 
 /// Identifies a reliable message, so that the receiver delivers it only once.
 ///
-/// [`Memberlist::new_message_id`](crate::Memberlist::new_message_id) creates one. An application
-/// may also use its own bytes, which should be as hard to guess as random ones.
+/// Create one with [`Memberlist::new_message_id`](crate::Memberlist::new_message_id). You can also
+/// supply your own bytes, which should be as hard to guess as random ones.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct MessageId(pub(super) [u8; 16]);
 
@@ -16,7 +16,7 @@ impl MessageId {
         Self(bytes)
     }
 
-    /// Returns the bytes of the identifier, so that an application can store it.
+    /// Returns the ID's bytes, for example to store it.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0
     }

@@ -20,7 +20,7 @@ pub(crate) struct Delivery {
 /// The sending end of the application's queue.
 pub(crate) type Inbox = mpsc::Sender<Box<Delivery>>;
 
-/// A queue of user messages, and a [`Stream`] of them: see
+/// A [`Stream`] of incoming user messages, created by
 /// [`Builder::messages`](crate::Builder::messages).
 pub struct Messages(pub(crate) mpsc::Receiver<Box<Delivery>>);
 

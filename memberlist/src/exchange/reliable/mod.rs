@@ -1,7 +1,7 @@
 //! Reliable messages: one user message over a stream, delivered once (`docs/WIRE.md`).
 //!
-//! A stream may break after the delivery and before the receipt. So the sender retries with the
-//! same identifier, and the receiver remembers the identifiers of delivered messages.
+//! A stream can break between delivery and the receipt, so the sender retries with the same ID and
+//! the receiver remembers which IDs it has delivered.
 //!
 //! Messages share a [multiplexed](super::multiplex) stream. For members of releases up to 0.1.3,
 //! [`single`] opens a stream for each message. There, a *head* with the identifier and the names of

@@ -73,8 +73,8 @@ async fn next_status(channel: &mut Channel, peer: &Peer) -> Result<u8, Failure> 
 
 /// Makes one attempt without a head, and returns the status of the receipt.
 ///
-/// The receiver cannot detect a copy of such a message. So each failure counts as a refusal, unless
-/// the peer is busy.
+/// The receiver can't deduplicate such a message, so every failure counts as a refusal unless the
+/// peer is busy.
 pub(super) async fn send_without_head(
     caller: &Caller<'_>,
     call: &Call,

@@ -1,9 +1,8 @@
-//! Requests: one payload for a member's application, whose answer returns on the same stream
-//! (`docs/WIRE.md`).
+//! Request/response calls to a member's application (`docs/WIRE.md`).
 //!
-//! An answer needs no stream of its own, so it also reaches a sender that the receiver does not
-//! list yet. A request that may have reached the handler is never repeated: only the application
-//! can decide whether a repetition is safe.
+//! The response returns on the request's stream, so it reaches even a sender that the receiver
+//! doesn't list yet. A request that may have reached the handler is never retried, because only the
+//! application knows whether that is safe.
 //!
 //! Requests share a [multiplexed](super::multiplex) stream. [`single`] is the form of releases up
 //! to 0.1.2, with a stream for each request.

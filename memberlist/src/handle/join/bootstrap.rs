@@ -157,8 +157,8 @@ async fn join_while_alone(
     mut rng: StdRng,
 ) {
     let mut backoff = Backoff::new(FIRST_BACKOFF.min(longest), longest);
-    // The application may wait for the results. So the first attempt is made even if the node is no
-    // longer alone.
+    // Make the first attempt even if the node is no longer alone, because the application may be
+    // waiting for the results.
     let mut is_first = true;
     let mut attempts = None;
     loop {

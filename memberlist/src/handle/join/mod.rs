@@ -180,7 +180,7 @@ impl Inner {
         let mut joined = false;
         let mut known_in_a_row = 0;
         loop {
-            // A seed with a node name stands for a single node, so one answer is enough.
+            // A named seed identifies a single node, so one response is enough.
             let complete = joined && (known_in_a_row >= CONTACTS_AT_ONCE || name.is_some());
             while running.len() < limit && !complete {
                 let known = self.shared.hub.members();

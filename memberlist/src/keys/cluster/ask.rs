@@ -1,9 +1,8 @@
-//! Sends requests about keys to many members, while members join and leave.
+//! Fans key requests out to the cluster while members join and leave.
 //!
-//! A member that leaves or fails during its request counts as absent, as if it had done so before
-//! the step. The update about that may arrive after the error of the request, so a request is
-//! retried for a while. In a large cluster, a suspicion lasts longer than that, so the request also
-//! waits for its end.
+//! A member that leaves or fails mid-request counts as absent, as if it had gone before the step.
+//! That news can arrive after the request fails, so requests are retried for a while. In a large
+//! cluster a suspicion outlasts the retries, so the request also waits for it to resolve.
 
 use std::collections::BTreeMap;
 

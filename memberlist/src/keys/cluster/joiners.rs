@@ -1,9 +1,9 @@
 //! The members that join during a rotation.
 //!
-//! A step needs several rounds with the same members, which a large cluster with frequent joins
-//! never has. So a [`Rotation`](memberlist_protocol::keys::Rotation) sees only the members of its
-//! first list, and the others follow its steps. They delay a removal only while they encrypt with
-//! an old key.
+//! A step needs stable membership for several rounds, which a large cluster with frequent joins
+//! never has. A [`Rotation`](memberlist_protocol::keys::Rotation) therefore sees only its initial
+//! members. Later joiners follow its steps, and delay a removal only while they encrypt with an old
+//! key.
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::keys::{HeldKey, KeyId, KeyTable};

@@ -1,4 +1,4 @@
-//! The part of [`Keys`](crate::Keys) without a type parameter, and its single steps.
+//! The non-generic core of [`Keys`](crate::Keys), and its individual steps.
 //!
 //! The steps are boxed futures, so that an application does not compile them.
 

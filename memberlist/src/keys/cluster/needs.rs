@@ -1,8 +1,8 @@
 //! Finds the keys that absent hosts need. An absent host delays the removal of these keys, and
 //! nothing else.
 //!
-//! A new node, or one without a keyring file, lacks the failed members. So all members report
-//! theirs, and seeds must answer too.
+//! A new node, or one without a keyring file, may not know which members have failed, so every
+//! member reports its own list and the seeds must respond too.
 
 use std::net::SocketAddr;
 
@@ -336,7 +336,7 @@ fn keys_of_failed(
     let mut needs = SortedMap::<_, KeySet>::new();
     for status in statuses.values().flatten().flatten() {
         let summary = summaries.get(&status.name);
-        // The members of a full list stand for further ones, so they count even after their return.
+        // A full list may omit other members, so its entries count even after they return.
         let is_full = status.failed.len() == MAX_NAMES;
         for name in status.failed.iter().filter(|name| is_full || report.failed.contains(name)) {
             let keys = summary.and_then(|summary| recorded_keys(summary, name));

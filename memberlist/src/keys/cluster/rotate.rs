@@ -67,8 +67,8 @@ impl KeyManager<'_> {
                 return Err(KeysError::Cancelled);
             };
             if ended == Err(KeysError::Unsettled) {
-                // If both callers repeat their rotations at once, these must not block each other
-                // again. So each caller waits for a random part of the delay.
+                // Add jitter, so that two callers that retry immediately don't block each other
+                // again.
                 tokio::time::sleep(self.local.plan.part_of(self.pause)).await;
             }
 

@@ -1,9 +1,9 @@
-//! The steps that no operator starts: rotations on a schedule, and removals after a grace period.
+//! Automatic key changes: scheduled rotations, and removals after a grace period.
 //!
-//! All members derive from their [history](crate::keys::state::summary) when a step is due. A
-//! member takes the step only if no live member with a lower name is due too. So one member does
-//! it, and the next one continues if that member is lost. Two members that act at once, as in a
-//! partition, cut off no member either.
+//! Every member works out when a step is due from its [history](crate::keys::state::summary), but
+//! only one should act. A member defers to any live member with a lower name that is also due, so
+//! the next one takes over if that member fails. Even if two act at once, as in a partition, no
+//! member is cut off.
 
 use std::time::Duration;
 
@@ -138,9 +138,9 @@ impl KeyManager<'_> {
 
     /// Returns whether another member takes the step, or the step is no longer due.
     ///
-    /// Usually the nearest member with a lower name is due too, so it is asked alone. Each further
-    /// round asks twice as many members. So all nodes together send at most two requests for each
-    /// member.
+    /// The nearest member with a lower name is usually due too, so the first round asks only that
+    /// one. Each later round asks twice as many, which bounds the cluster-wide total at two
+    /// requests per member.
     async fn leaves_step_to_others(&self) -> bool {
         let own = &self.local.roster.own;
         // A member without a schedule may wait for a removal for long, and makes no new key.

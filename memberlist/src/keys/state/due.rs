@@ -1,4 +1,4 @@
-//! When a rotation is due, and with which key it continues.
+//! Decides when a rotation is due, and which key it uses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,8 +123,8 @@ impl KeyState {
             && self.grace_left(&old.fingerprint).is_none()
     }
 
-    /// Returns the key of an unfinished rotation, or a new one. So two calls at the same time share
-    /// one key.
+    /// Returns an unfinished rotation's key, or else a new one, so that concurrent calls share a
+    /// key.
     pub(crate) fn rotation_key(&mut self, is_forced: bool) -> Result<SecretKey, RandomnessError> {
         if let Some(key) = self.unfinished_key(is_forced) {
             // A key that a given-up member may have would admit that member.

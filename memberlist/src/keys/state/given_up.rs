@@ -1,7 +1,7 @@
 //! The keys that given-up members may have.
 //!
-//! Such a key admits its member until the key is removed. So no rotation ends with it, and reports
-//! name it.
+//! Such a key lets the member back in until it is removed, so reports list it and a rotation never
+//! ends on it.
 //!
 //! These facts are part of a [summary](super::summary), so they outlast restarts, and reach members
 //! that have missed the command. A line has the word `given-up`, the member's name as hexadecimal

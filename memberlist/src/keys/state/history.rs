@@ -1,13 +1,12 @@
-//! The facts about keys on which all members converge: removals, grace periods, and the use of the
-//! primary key.
+//! The key history that all members converge on: removals, grace periods and primary key usage.
 //!
-//! A key's [`Fate`] only advances, except that a command can use the key again. That begins a new
-//! *generation* of its record. The record with the higher generation wins, and then the later fate.
-//! So a member with an outdated history undoes neither a removal nor a new installation.
+//! A member with a stale history must not undo a removal or a reinstall. A key's [`Fate`] therefore
+//! only advances, and a command that reuses the key starts a new *generation* of its record. The
+//! higher generation wins, with ties going to the later fate.
 //!
-//! Times are stored and sent as durations, so the members' clocks need not agree. Only the
-//! *downtime* before a start comes from the wall clock, which may be wrong. So it stays apart from
-//! these durations, and counts only as far as each peer has had a downtime too.
+//! Times are stored and sent as durations, so clocks needn't agree. Only the *downtime* before a
+//! start comes from the wall clock. Because that may be wrong, it is tracked separately, and counts
+//! only to the extent that each peer was down too.
 
 use std::time::Duration;
 
@@ -187,8 +186,8 @@ impl History {
     /// Updates and returns the use of the primary key. Its age omits the
     /// [downtime](Self::downtime).
     ///
-    /// Each of this node's messages counts once for each live member. So the mean of all members'
-    /// counts is the cluster's.
+    /// Each local message is counted once per live member, so the mean of all members' counts is
+    /// the cluster total.
     pub(super) fn measure(&mut self, primary: &KeyInfo, members: usize) -> Usage {
         let key = primary.fingerprint;
         if self.primary.usage.key != key {

@@ -1,11 +1,11 @@
 //! Join keys: keys that admit hosts, and that only their own source changes.
 //!
-//! A join key stands in the keyring like an old key whose grace period never ends:
+//! A join key behaves like an old key whose grace period never ends:
 //!
-//! - It counts as older than each key from the network. So the [repair](crate::keys::repair) sends
+//! - It counts as older than any key from the network, so the [repair](crate::keys::repair) sends
 //!   the primary key to each host that has only the join key.
-//! - Requests and records of the history do not apply to it. Members see it in the lists of keys
-//!   only while it is the primary key, so no rotation of any release waits for its removal.
+//! - Requests and history records do not apply to it. Members see it in key listings only while it
+//!   is the primary key, so no rotation of any release waits for its removal.
 //! - It is never sent, and never written to the keyring file.
 
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! The keys that this node may send to members that have missed a rotation.
 //!
-//! A key that arrived over the network was encrypted with an older key. So this node may send it
-//! again under such a key. A key that an operator installed by hand is never sent, because the
-//! older keys may be exposed.
+//! A key received over the network was already encrypted with an older key, so it is safe to resend
+//! under that key. A manually installed key is never sent, because the older keys may be
+//! compromised.
 //!
-//! A file beside the keyring file keeps these facts across restarts. Each line has the fingerprint
-//! of a sent key, and those of the older keys. Without the file, this node sends no key.
+//! A side file preserves this across restarts. Each line holds a sent key's fingerprint and those
+//! of the older keys. Without the file, this node doesn't send any keys.
 
 use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_security::{Fingerprint, KeyInfo};

@@ -1,5 +1,5 @@
-//! The text in which a node stores its [history](super::history), and sends it to members.
-//! `docs/WIRE.md` has the format.
+//! The text format for storing and exchanging the key [history](super::history); see
+//! `docs/WIRE.md`.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Decides what to write to `KEYRING.members`.
 //!
-//! A later line about a member replaces an earlier one, in all releases. So a change appends only
-//! its own lines. The file is rewritten when more lines were appended than it has members.
+//! In every release, a later line about a member overrides earlier ones, so changes are simply
+//! appended. The file is compacted once the appended lines outnumber its members.
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::sorted::SortedMap;

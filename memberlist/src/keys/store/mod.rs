@@ -1,4 +1,4 @@
-//! Reads and writes the keyring file and the files beside it.
+//! Reads and writes the keyring file and its side files.
 
 pub(super) mod members_file;
 pub(crate) mod side_file;
@@ -86,7 +86,7 @@ impl Store {
         state: &'a Arc<Mutex<KeyState>>,
     ) -> BoxFuture<'a, Result<(), KeyFailure>> {
         Box::pin(async move {
-            // Another writer marks the history as saved before it writes the file. So the files are
+            // Another writer marks the history as saved before it writes the file, so the files are
             // complete only if the lock is free too.
             if lock(state).is_saved() && self.writing.try_lock().is_ok() {
                 return Ok(());
@@ -104,8 +104,8 @@ impl Store {
                 // The history comes first, so that a crash in between does not lose the record of a
                 // removal.
                 if let Some((mut history, successors)) = history {
-                    // The stored durations omit the downtime. So `saved_at` moves back by that
-                    // time, and the next run counts it as downtime again.
+                    // The stored durations exclude downtime, so backdate `saved_at` to make the
+                    // next run count it as downtime again.
                     let downtime = std::mem::take(&mut history.downtime);
                     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
                     history.saved_at = Some(now.saturating_sub(downtime).as_secs());

@@ -1,7 +1,7 @@
-//! The text files beside the keyring file, such as `KEYRING.members`.
+//! Side files: text files stored next to the keyring file, such as `KEYRING.members`.
 //!
-//! They stand beside the target of a symbolic link, since the link may be lost with a container.
-//! Earlier releases wrote them beside the link, so that place is read too.
+//! If the keyring file is a symlink, they go next to its target, because the link may disappear
+//! with its container. Earlier releases wrote them next to the link, so we look there too.
 
 use std::io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
 use std::io::Write;
@@ -106,7 +106,7 @@ impl SideFile {
         if target == keyring_file { Ok(()) } else { remove(&self.beside(keyring_file)) }
     }
 
-    /// Checks that this process may change the keyring file, and create files beside it.
+    /// Checks that this process may change the keyring file, and create files in its directory.
     pub(crate) fn check_writable(&self, keyring_file: &Path) -> io::Result<()> {
         if keyring_file.exists() {
             // The mode does not stop root, but shows what the operator wants.

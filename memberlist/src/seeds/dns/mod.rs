@@ -1,12 +1,12 @@
-//! Resolves host names of seeds by DNS (cargo feature `dns`).
+//! The built-in DNS resolver for seeds (`dns` feature).
 //!
 //! The system's hosts file comes first, as for other programs. Other names are queried for IPv4 and
 //! IPv6 addresses. A name that begins with `dnssrv+` or an underscore, such as
 //! `_memberlist._udp.example.com`, is queried for SRV records (RFC 2782). A truncated answer is
 //! fetched again over TCP, so a name may have hundreds of addresses.
 //!
-//! The system may know more names than its name servers, for example by mDNS or through a VPN on
-//! macOS. So its resolver is the last resort, unless the settings name the servers.
+//! Unless servers are configured explicitly, lookups fall back to the system resolver, which may
+//! know more names, for example through mDNS or a VPN on macOS.
 //!
 //! Nothing is cached. A node that searches for its cluster needs the current records, so each
 //! lookup reads the system's files and the records again. Go memberlist queries over TCP first, and
@@ -36,7 +36,7 @@ pub(crate) mod settings;
 /// The shortest time for which a lookup waits for further answers after the first address.
 ///
 /// If the first address took longer than this, the lookup waits for as long as the first address
-/// took. So a name server that drops AAAA queries usually delays a join by only half a second.
+/// took. A name server that drops AAAA queries thus usually delays a join by only half a second.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Resolves host names and services.

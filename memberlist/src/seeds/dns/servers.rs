@@ -1,8 +1,7 @@
-//! Queries name servers in their order, as the system's resolver does.
+//! Queries name servers in order, like the system resolver.
 //!
-//! A later server is often a public fallback that does not know internal names. So it gets a query
-//! only if the servers before it fail or are slow. The answer that a name does not exist is no
-//! failure.
+//! A later server is often a public fallback that doesn't know internal names, so it is only
+//! queried if the earlier ones fail or are slow. NXDOMAIN doesn't count as a failure.
 
 use std::net::SocketAddr;
 use std::time::Duration;

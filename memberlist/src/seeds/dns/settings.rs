@@ -3,23 +3,23 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The settings for resolving the host names of seeds.
+/// Configuration for resolving seed host names.
 ///
 /// A node tries three sources:
 ///
 /// 1. It looks for the name in `/etc/hosts`.
-/// 2. It queries the name servers of `/etc/resolv.conf` in their order. The next server gets the
-///    query only if a server reports an error or stays silent. If a server answers that the name
-///    does not exist, the later servers get no query. If a later server gives that answer, the node
-///    still waits for the earlier ones. So a public fallback server cannot hide an internal name.
+/// 2. It queries the name servers from `/etc/resolv.conf` in order. The next server is queried only
+///    if a server reports an error or stays silent. If a server answers that the name does not
+///    exist, the later servers aren't queried. If a later server gives that answer, the node still
+///    waits for the earlier ones, so that a public fallback server cannot hide an internal name.
 /// 3. If this gave no address, it asks the system's resolver, which may have more names, for
 ///    example through mDNS or a VPN.
 ///
-/// The node reads both files again for each lookup, so changes apply at once. If you set
-/// [`servers`](Self::servers), these servers replace those of step 2, and step 3 is omitted.
+/// Both files are reread for each lookup, so changes apply immediately. Setting
+/// [`servers`](Self::servers) overrides the servers in step 2 and skips step 3.
 ///
-/// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. So
-/// once the node has an address, it waits only 500 ms for the other answers, or as long as the
+/// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
+/// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
 /// first answer took if that is longer.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
