@@ -1,4 +1,4 @@
-//! AES in Galois/counter mode, for each size of a key.
+//! AES-GCM for each supported key size.
 
 use aes_gcm::aead::AeadInOut;
 use aes_gcm::aes::Aes192;

@@ -1,19 +1,19 @@
 //! Encrypts and decrypts messages in place: `version u8 | nonce 12 | ciphertext | tag 16`.
 //!
-//! The format is that of Go memberlist, with AES in Galois/counter mode. The associated data is
-//! authenticated and not sent. It is a packet's label, or a frame's header and label.
+//! This is Go memberlist's AES-GCM format. The associated data (a packet's label, or a frame's
+//! header and label) is authenticated, but isn't part of the message.
 //!
 //! Version 1 encrypts the content unchanged. Version 0 first pads it to a multiple of 16 bytes with
 //! PKCS#7: 1 to 16 bytes that each contain the length of the padding.
 //!
-//! **The version byte is not authenticated**, which is a flaw of the format. An attacker can change
-//! a captured version 1 message to version 0. The tag is still valid, and the last bytes of the
-//! content count as padding. In Go, this truncates the content or ends the process. Two rules of
-//! this module limit the flaw:
-//! - Version 0 is opened only if the caller accepts it.
-//! - Padding must be complete and uniform, and fill whole blocks. Otherwise the message is refused.
+//! **The format doesn't authenticate the version byte**, so an attacker can relabel a captured
+//! version 1 message as version 0. The tag still verifies, and the end of the plaintext is treated
+//! as padding, which in Go truncates the message or crashes the process. This module has two
+//! mitigations:
+//! - Version 0 is rejected unless the caller opts in.
+//! - Padding is rejected unless it is complete, uniform and block-aligned.
 //!
-//! If opening fails, the buffer is unchanged.
+//! A failed decryption leaves the buffer unchanged.
 
 pub use crate::aes::TAG;
 use crate::key::{Fingerprint, RandomnessError};
@@ -30,24 +30,24 @@ pub const V0_MAX_OVERHEAD: usize = V1_OVERHEAD + BLOCK;
 /// The block size in bytes to which version 0 pads.
 const BLOCK: usize = 16;
 
-/// The format of a sealed message.
+/// The format version of an encrypted message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Version {
-    /// The content is padded. Only Go peers of protocol version 1 need this version, since they
-    /// support no other. See the crate's documentation for the risk.
+    /// Pads the plaintext. Only needed for Go peers on protocol version 1, which support nothing
+    /// else; see the crate docs for the risk.
     V0,
-    /// The content is not padded.
+    /// Doesn't pad the plaintext.
     #[default]
     V1,
 }
 
 impl Version {
-    /// Returns the overhead in bytes for a content of `len` bytes.
+    /// Returns the overhead in bytes for `len` bytes of plaintext.
     pub const fn overhead(self, len: usize) -> usize {
         V1_OVERHEAD + self.padding(len)
     }
 
-    /// Returns the maximum overhead in bytes for any content.
+    /// Returns the worst-case overhead in bytes.
     pub const fn max_overhead(self) -> usize {
         match self {
             Self::V0 => V0_MAX_OVERHEAD,
@@ -70,51 +70,51 @@ impl Version {
     }
 }
 
-/// The outcome of sealing a message.
+/// The result of encrypting a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 #[must_use = "it contains the start of the message, and the warning to replace a key"]
 pub struct Sealed {
-    /// The start of the sealed message in the buffer. The message ends at the buffer's end.
+    /// The offset of the encrypted message, which runs to the end of the buffer.
     pub begin: usize,
-    /// The key that has now sealed [`NONCE_WARNING`](crate::NONCE_WARNING) messages in this
-    /// process, so that it should be replaced. This is reported once for each key.
+    /// Set if the key has just reached [`NONCE_WARNING`](crate::NONCE_WARNING) encryptions in this
+    /// process and should be rotated. Reported once per key.
     pub nonce_warning: Option<Fingerprint>,
 }
 
-/// The reason why a message was not sealed. The buffer is unchanged.
+/// An encryption error. The buffer is left unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SealError {
-    /// The start of the content is outside the buffer, or there is too little room before it.
+    /// The plaintext starts outside the buffer, or doesn't have enough headroom.
     #[error(
         "no room to seal: the content starts at {start} in a buffer of {len} bytes, and needs {head} bytes before it"
     )]
     NoRoom {
-        /// The start of the content in the buffer.
+        /// The plaintext's offset in the buffer.
         start: usize,
         /// The length of the buffer in bytes.
         len: usize,
-        /// The required room before the content, in bytes.
+        /// The required headroom, in bytes.
         head: usize,
     },
-    /// The content is too long for the format.
+    /// The plaintext is too long for the format.
     #[error("content of {len} bytes is too long for one sealed message")]
     TooLarge {
-        /// The length of the content in bytes.
+        /// The plaintext length in bytes.
         len: usize,
     },
-    /// The operating system returned no random numbers for a nonce.
+    /// The operating system failed to provide randomness for the nonce.
     #[error(transparent)]
     Randomness(#[from] RandomnessError),
 }
 
-/// The reason why a message was not opened. Either the data is invalid, or keys or labels differ.
-/// The buffer is unchanged.
+/// A decryption error, caused by invalid data or a key or label mismatch. The buffer is left
+/// unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The message is shorter than any sealed message.
+    /// The message is too short to be an encrypted message.
     #[error("message of {len} bytes is too short; a sealed message has at least {least}")]
     TooShort {
         /// The length of the message in bytes.
@@ -128,32 +128,33 @@ pub enum OpenError {
     /// The message has version 0, which this node does not accept.
     #[error("encryption version 0 is not accepted")]
     Version0Refused,
-    /// No installed key opens the message. The peer uses another key or label, or the message was
-    /// changed.
+    /// Decryption failed with every installed key. Either the peer uses a different key or label,
+    /// or the message was modified.
     #[error(
         "no installed key opens the message; the peer has another key or label, or the message was changed"
     )]
     NoKeyFits,
     /// A version 0 message is authentic, but its padding is invalid.
     ///
-    /// The peer violates the format, or an attacker has changed the version of a version 1 message.
-    /// Do not tell the peer more than for [`NoKeyFits`](Self::NoKeyFits), since the difference
-    /// reveals something about the content.
+    /// Either the peer violated the format, or an attacker downgraded a version 1 message. Don't
+    /// let the peer distinguish this from [`NoKeyFits`](Self::NoKeyFits), because that would leak
+    /// information about the plaintext.
     #[error("invalid padding in a version 0 message")]
     BadPadding,
 }
 
-/// Seals the content of `buffer` from `start` on in place, with the primary key.
+/// Encrypts `buffer[start..]` in place with the primary key.
 ///
-/// The [`HEAD`] bytes before `start` are overwritten. Padding and tag are appended. A reused buffer
-/// grows only once, since existing capacity is used.
+/// This overwrites the [`HEAD`] bytes before `start`, and appends the padding and tag. Spare
+/// capacity is used, so a reused buffer only grows once.
 ///
-/// `aad` is the label's bytes for a packet. For frames, use [`seal_frame`](crate::seal_frame).
+/// For a packet, pass the label's bytes as `aad`. For frames, use
+/// [`seal_frame`](crate::seal_frame).
 ///
 /// # Errors
 /// - [`SealError::NoRoom`] if there are fewer than [`HEAD`] bytes before `start`, or `start` is
 ///   outside the buffer.
-/// - [`SealError::Randomness`] if the operating system returns no random numbers.
+/// - [`SealError::Randomness`] if the OS random number generator fails.
 pub fn seal(
     keyring: &Keyring,
     version: Version,
@@ -201,17 +202,18 @@ pub(crate) fn seal_checked(
     Ok(Sealed { begin, nonce_warning: entry.count_sealed() })
 }
 
-/// Opens a sealed message in place, and returns its content, which may be empty.
+/// Decrypts a message in place and returns the plaintext, which may be empty.
 ///
-/// All keys are tried, the primary first. `aad` must equal the associated data at sealing: the
-/// label's bytes for a packet. For frames, use [`open_frame`](crate::open_frame).
+/// Tries every key, starting with the primary. `aad` must match the associated data used for
+/// encryption, which for a packet is the label's bytes. For frames, use
+/// [`open_frame`](crate::open_frame).
 ///
-/// Set `accept_v0` only if there are Go peers of protocol version 1. With it, an attacker can
-/// truncate captured messages; see the crate's documentation.
+/// Set `accept_v0` only if you have Go peers on protocol version 1, because it lets an attacker
+/// truncate captured messages; see the crate docs.
 ///
 /// # Errors
-/// See [`OpenError`]. After an error, `message` is unchanged. The caller can try other keys, or
-/// read it as plaintext.
+/// Returns an [`OpenError`] and leaves `message` unchanged, so you can try other keys or read it as
+/// plaintext.
 pub fn open<'m>(
     keyring: &Keyring,
     aad: &[u8],

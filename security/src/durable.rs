@@ -1,7 +1,7 @@
 //! Replaces files so that a crash leaves either the old or the new content.
 //!
-//! The content goes to a temporary file in the same directory, which is synced and then renamed.
-//! The crates of this workspace share the module. It is not a stable API.
+//! The content is written to a temporary file in the same directory, which is synced and then
+//! renamed. This module is internal to the workspace, and not a stable API.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -19,14 +19,14 @@ const MAX_LINKS: usize = 40;
 const RENAME_RETRIES: u32 = 20;
 const RENAME_DELAY: Duration = Duration::from_millis(50);
 
-/// The users that can read a new file. Only Unix distinguishes them.
+/// Who can read a new file. Only enforced on Unix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Access {
     /// Only the owner.
     Owner,
     /// All users that the umask allows.
     Default,
-    /// The users that have these permissions.
+    /// Exactly these permissions.
     Exactly(fs::Permissions),
 }
 
@@ -38,19 +38,19 @@ impl Access {
     }
 }
 
-/// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is
-/// replaced too: see [`target`].
+/// Atomically creates or replaces a file, and syncs it and its directory.
 ///
-/// A replaced file keeps its owner, and a group with rights of its own, as far as this process may
-/// set them.
+/// A symlink at `path` is replaced rather than followed; see [`target`].
+///
+/// Where permitted, a replaced file keeps its owner, and also its group if that grants extra
+/// access.
 ///
 /// On Windows, this function blocks for up to a second while another program holds the old file.
 ///
-/// If only the directory cannot be synced, for example because it is not readable, this function
-/// logs a warning.
+/// Failing to sync the directory, for example because it isn't readable, only logs a warning.
 ///
 /// # Errors
-/// Fails if the file cannot be written. The old file is then unchanged.
+/// Fails if the file can't be written, leaving the old one unchanged.
 pub fn replace(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     replace_with(path, content, access, sync_dir)
 }
@@ -75,11 +75,10 @@ fn replace_with(
     Ok(())
 }
 
-/// Gives a new file the owner of the file at `path`. So a service can still read a key that root
-/// has renewed.
+/// Copies the owner of `path` to a new file, so that a service can still read a key renewed by
+/// root.
 ///
-/// A service's filter of system calls may kill the process at `fchown`, so this function avoids
-/// each needless call.
+/// Skips `fchown` where possible, because a service's syscall filter may kill the process for it.
 #[cfg(unix)]
 fn keep_owner(file: &File, path: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, fchown};
@@ -120,12 +119,12 @@ fn has_cap_chown() -> bool {
 /// Checks that this process can create the temporary file for [`replace`].
 ///
 /// # Errors
-/// Returns the error of the operating system.
+/// Returns the underlying I/O error.
 pub fn check_directory(path: &Path) -> io::Result<()> {
     Temporary::beside(path, Access::Owner).map(drop)
 }
 
-/// Returns the file that the symbolic links at `path` lead to, or `path` if it is not a link.
+/// Follows any symlinks at `path`, and returns the final path.
 ///
 /// The file need not exist.
 pub fn target(path: &Path) -> PathBuf {
@@ -137,8 +136,7 @@ pub fn target(path: &Path) -> PathBuf {
     path
 }
 
-/// Removes the temporary files that killed processes have left beside `path`, and returns their
-/// number.
+/// Removes temporary files left next to `path` by killed processes, and returns the count.
 ///
 /// # Errors
 /// Fails if the directory cannot be read, or a file cannot be removed.
@@ -164,7 +162,7 @@ pub fn remove_leftovers(path: &Path) -> io::Result<usize> {
     Ok(removed)
 }
 
-/// Works like [`remove_leftovers`], and only logs an error, since a leftover does no harm.
+/// Like [`remove_leftovers`], but only logs errors, since leftovers are harmless.
 pub fn try_remove_leftovers(path: &Path) {
     if let Err(error) = remove_leftovers(path) {
         tracing::debug!(target: "memberlist", path = %path.display(), %error, "could not remove temporary files");

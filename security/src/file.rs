@@ -1,8 +1,7 @@
-//! The keyring file: a JSON array of keys in base64, the primary first. Serf and Consul use the
-//! same format.
+//! Persists keys in Serf's and Consul's format: a JSON array of base64 keys, primary first.
 //!
-//! After a crash, the file has either its old or its new content. Other users can never read it.
-//! Errors give the position of a problem and never quote the file.
+//! A crash during a save leaves either the old or the new content, and never exposes it to other
+//! users. Errors report a position rather than quoting the file.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -19,7 +18,7 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 /// The bytes for one key in the file: quotes, comma, indentation and line end.
 const BYTES_PER_KEY: usize = 52;
 
-/// The reason why a keyring file or a join key file was not read or written.
+/// An error reading or writing a keyring file or join key file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyringFileError {
@@ -38,7 +37,7 @@ pub enum KeyringFileError {
         #[source]
         error: io::Error,
     },
-    /// The file is larger than any keyring.
+    /// The file is too large to be a keyring.
     #[error("key file {} exceeds the limit of {limit} bytes", path.display())]
     TooLarge {
         /// The path of the file.
@@ -55,12 +54,12 @@ pub enum KeyringFileError {
     NotJson {
         /// The path of the file.
         path: PathBuf,
-        /// The line of the problem, counted from 1; 0 if unknown.
+        /// The 1-based line number, or 0 if unknown.
         line: usize,
-        /// The column of the problem, counted from 1; 0 if unknown.
+        /// The 1-based column number, or 0 if unknown.
         column: usize,
     },
-    /// The file is encoded in UTF-16, as some Windows editors do.
+    /// The file is in UTF-16, as saved by some Windows editors.
     #[error("key file {} is saved as UTF-16; save it as UTF-8", path.display())]
     Utf16 {
         /// The path of the file.
@@ -83,9 +82,9 @@ pub enum KeyringFileError {
     BadKey {
         /// The path of the file.
         path: PathBuf,
-        /// The index of the key, counted from 0. The message counts from 1.
+        /// The key's 0-based index. The error message counts from 1.
         index: usize,
-        /// The problem.
+        /// Why the key is invalid.
         #[source]
         error: KeyError,
     },
@@ -115,11 +114,12 @@ fn advice(error: &io::Error) -> &'static str {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct KeyringFile {
-    /// The keys, the primary first. There is at least one.
+    /// The keys, primary first. Never empty.
     pub keys: Vec<SecretKey>,
-    /// Whether other users can read or write the file, which deserves a warning. The mode 0440,
-    /// which Kubernetes gives to secrets, does not count. Always `false` on systems without Unix
-    /// permissions.
+    /// Whether other users can read or write the file, which you should warn about.
+    ///
+    /// Mode 0440, which Kubernetes uses for secrets, doesn't count. Always `false` on systems
+    /// without Unix permissions.
     pub open_to_others: bool,
 }
 
@@ -135,9 +135,9 @@ impl KeyringFile {
         Ok(Self { keys, open_to_others })
     }
 
-    /// Works like [`load`](Self::load), and also accepts one key in base64 on each line.
+    /// Like [`load`](Self::load), but also accepts one base64 key per line.
     ///
-    /// In both forms, `#` starts a comment that ends with its line.
+    /// In both formats, `#` starts a line comment.
     ///
     /// # Errors
     /// See [`KeyringFileError`].
@@ -155,13 +155,13 @@ impl KeyringFile {
         Ok(Self { keys, open_to_others })
     }
 
-    /// Writes the keys to a file, and replaces an existing one. The keys are those of
-    /// [`Keyring::keys`](crate::Keyring::keys).
+    /// Writes the keys from [`Keyring::keys`](crate::Keyring::keys) to a file, replacing it if it
+    /// exists.
     ///
     /// - On Unix, only the owner can read the new file.
-    /// - A symbolic link at `path` stays, and its [target](Self::target) is replaced.
-    /// - If the directory cannot be synced, for example because it is not readable, the file is
-    ///   saved and a warning is logged. After a crash of the system, the old file may then be back.
+    /// - If `path` is a symlink, the link is kept and its [target](Self::target) is replaced.
+    /// - If the directory can't be synced, for example because it isn't readable, the save succeeds
+    ///   with a warning, but a system crash may bring the old file back.
     ///
     /// # Errors
     /// Returns [`KeyringFileError::Empty`] if there are no keys, and
@@ -176,18 +176,17 @@ impl KeyringFile {
             .map_err(unwritable)
     }
 
-    /// Returns the file that the symbolic links at `path` lead to, or `path` if it is not a link.
+    /// Follows any symlinks at `path`, and returns the final path.
     ///
     /// The file need not exist.
     pub fn target(path: impl AsRef<Path>) -> PathBuf {
         durable::target(path.as_ref())
     }
 
-    /// Removes temporary files that killed processes have left during [`save`](Self::save), and
-    /// returns their number.
+    /// Removes temporary files left by processes killed during [`save`](Self::save), and returns
+    /// the count.
     ///
-    /// Only files with the name pattern of temporary files are removed, and only if they are older
-    /// than a minute.
+    /// Only files that match the temporary name pattern and are over a minute old are removed.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or a file cannot be removed.

@@ -1,8 +1,8 @@
 //! Encrypted frames on streams: `0a | length u32 big-endian | sealed message`.
 //!
-//! The length is that of the sealed message. Header and label are associated data. So a frame with
-//! a changed length, or from another cluster, is refused. Only the dialling side sends its label's
-//! header on a stream, but the label is associated data in both directions.
+//! The length covers the sealed message. Because the header and label are associated data, a frame
+//! is rejected if its length was altered or it comes from another cluster. The label is
+//! authenticated in both directions, even though only the dialling side sends it.
 
 use crate::cipher::{HEAD, OpenError, SealError, Sealed, V0_MAX_OVERHEAD, Version};
 use crate::cipher::{check_room, open_with_fingerprint, seal_checked};
@@ -11,28 +11,28 @@ use crate::keyring::{Entry, Keyring};
 use crate::label::{Label, MAX_LABEL_BYTES};
 use crate::nonce::{NONCE, next_nonce};
 
-/// The first byte of a sealed frame.
+/// The first byte of an encrypted frame.
 pub const FRAME_TYPE: u8 = 0x0A;
 /// The length in bytes of a frame's header: type and length.
 pub const FRAME_HEADER: usize = 5;
-/// The room in bytes that [`seal_frame`] needs before the content.
+/// The headroom that [`seal_frame`] needs before the plaintext, in bytes.
 pub const FRAME_HEAD: usize = FRAME_HEADER + HEAD;
 /// The maximum overhead of a frame in bytes, for any version.
 pub const FRAME_MAX_OVERHEAD: usize = FRAME_HEADER + V0_MAX_OVERHEAD;
-/// The default limit for received frames, in bytes without the header: 20 MiB, as in Go memberlist.
+/// The default size limit for received frames, excluding the header: 20 MiB, as in Go memberlist.
 ///
-/// If lower, states of large clusters may be refused. If higher, a peer outside the cluster can
-/// make a node use more memory.
+/// A lower limit may reject a large cluster's state, while a higher one lets outsiders make a node
+/// allocate more memory.
 pub const DEFAULT_MAX_FRAME_BYTES: usize = 20 * 1024 * 1024;
 
-/// The reason why a frame was not opened. Either the data is invalid, or keys or labels differ.
+/// An error decrypting a frame, caused by invalid data or a key or label mismatch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// The stream does not start with a sealed frame.
+    /// The stream doesn't start with an encrypted frame.
     #[error("the peer does not encrypt: the stream starts with {first:#04x}")]
     NotEncrypted {
-        /// The received byte in place of [`FRAME_TYPE`].
+        /// The byte received instead of [`FRAME_TYPE`].
         first: u8,
     },
     /// The frame exceeds the limit.
@@ -43,7 +43,7 @@ pub enum FrameError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The length of the message differs from the one in its header.
+    /// The message length doesn't match the header.
     #[error("frame has {len} bytes, but its header says {announced}")]
     WrongLength {
         /// The length in the header, in bytes.
@@ -51,12 +51,12 @@ pub enum FrameError {
         /// The length of the message, in bytes.
         len: usize,
     },
-    /// The sealed message could not be opened.
+    /// The message couldn't be decrypted.
     #[error(transparent)]
     Open(#[from] OpenError),
 }
 
-/// The header of a frame, with the length of the sealed message.
+/// A frame header, which holds the encrypted message's length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
     len: u32,
@@ -65,8 +65,8 @@ pub struct FrameHeader {
 impl FrameHeader {
     /// Parses the header from the first bytes of a frame. Returns `None` if more bytes are needed.
     ///
-    /// Type and length are checked before the message arrives, so the caller need not reserve
-    /// memory for refused frames.
+    /// This validates the type and length up front, so you don't have to allocate for a frame that
+    /// will be rejected.
     ///
     /// # Errors
     /// Returns [`FrameError::NotEncrypted`] or [`FrameError::TooLarge`].
@@ -105,20 +105,18 @@ impl FrameHeader {
     }
 }
 
-/// The place of a frame, which is authenticated. So a frame opens on its own stream and in its own
-/// direction only.
+/// A frame's authenticated position, which binds it to one stream and direction.
 ///
-/// The nonce of the first frame identifies the stream. The side that opened the stream has drawn it
-/// at random. So that side accepts no answers from earlier streams.
+/// A stream is identified by its first frame's nonce. The dialling side picks that at random, so it
+/// never accepts responses replayed from earlier streams.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FramePlace {
-    /// The first frame of a stream. For compatibility with Go memberlist, all frames use this
-    /// place.
+    /// The first frame of a stream, or any frame when interoperating with Go memberlist.
     #[default]
     First,
     /// A later frame from the side that opened the stream with this nonce.
     Question([u8; NONCE]),
-    /// A frame from the other side. The nonce is zero if the request was not sealed.
+    /// A frame from the accepting side. The nonce is zero if the request wasn't encrypted.
     Answer([u8; NONCE]),
 }
 
@@ -170,19 +168,19 @@ impl FrameAad {
     }
 }
 
-/// Seals the content of `buffer` from `start` on as a frame, in place.
+/// Encrypts `buffer[start..]` in place as a frame.
 ///
-/// `with` selects the key, so that a peer can read the answer to a request that it sealed with an
-/// older key. Without it, or if that key is not installed any more, the primary key is used.
+/// `with` selects the key, so that a peer that sent its request under an older key can read the
+/// response. If it is `None` or no longer installed, the primary key is used.
 ///
-/// The [`FRAME_HEAD`] bytes before `start` are overwritten. Padding and tag are appended. The
-/// caller checks the frame limit of the receiver.
+/// This overwrites the [`FRAME_HEAD`] bytes before `start`, and appends the padding and tag. It
+/// doesn't check the receiver's frame size limit.
 ///
 /// # Errors
 /// - [`SealError::NoRoom`] if there are fewer than [`FRAME_HEAD`] bytes before `start`, or `start`
 ///   is outside the buffer.
-/// - [`SealError::TooLarge`] from 4 GiB on.
-/// - [`SealError::Randomness`] if the operating system returns no random numbers.
+/// - [`SealError::TooLarge`] for 4 GiB or more.
+/// - [`SealError::Randomness`] if the OS random number generator fails.
 pub fn seal_frame(
     keyring: &Keyring,
     with: Option<&Fingerprint>,
@@ -194,10 +192,10 @@ pub fn seal_frame(
     seal_frame_at(keyring, with, version, label, FramePlace::First, buffer, start)
 }
 
-/// Works like [`seal_frame`], for a frame at this place.
+/// Like [`seal_frame`], but binds the frame to `place`.
 ///
 /// # Errors
-/// The same as for [`seal_frame`].
+/// Fails like [`seal_frame`].
 pub fn seal_frame_at(
     keyring: &Keyring,
     with: Option<&Fingerprint>,
@@ -233,16 +231,16 @@ pub(crate) fn seal_frame_checked(
     Ok(Sealed { begin, ..sealed })
 }
 
-/// Opens the sealed message of a frame in place. Returns its content, which may be empty, and the
-/// key that opened it.
+/// Decrypts a frame in place, and returns the plaintext (possibly empty) and the matching key's
+/// fingerprint.
 ///
 /// `message` is everything after the header. For `accept_v0`, see [`open`](crate::open).
 ///
 /// # Errors
 /// - [`FrameError::WrongLength`] if the length of `message` differs from the header.
-/// - [`FrameError::Open`] if it cannot be opened.
+/// - [`FrameError::Open`] if decryption fails.
 ///
-/// After an error, `message` is unchanged.
+/// On error, `message` is left unchanged.
 pub fn open_frame<'m>(
     keyring: &Keyring,
     label: &Label,
@@ -253,10 +251,10 @@ pub fn open_frame<'m>(
     open_frame_at(keyring, label, FramePlace::First, header, message, accept_v0)
 }
 
-/// Works like [`open_frame`], for a frame at this place.
+/// Like [`open_frame`], but for a frame bound to `place`.
 ///
 /// # Errors
-/// The same as for [`open_frame`]. A frame from another place does not open.
+/// Fails like [`open_frame`], and also if the frame is bound to a different place.
 pub fn open_frame_at<'m>(
     keyring: &Keyring,
     label: &Label,

@@ -1,8 +1,8 @@
 //! A secret key and its fingerprint.
 //!
-//! A key has 16, 24 or 32 bytes, which selects AES-128, AES-192 or AES-256, as in Go memberlist.
-//! This module never prints key material. Errors do not quote their input, and logs, listings and
-//! commands name a key by its [`Fingerprint`].
+//! Keys are 16, 24 or 32 bytes long, selecting AES-128, AES-192 or AES-256 as in Go memberlist. Key
+//! material is never printed: errors don't quote their input, and logs, listings and commands
+//! identify a key by its [`Fingerprint`].
 
 use std::fmt;
 use std::hint::black_box;
@@ -24,7 +24,7 @@ const TRANSPORT_DOMAIN: &[u8] = b"memberlist transport secret v1\0";
 /// The length in bytes of the longest key in base64.
 const MAX_BASE64_BYTES: usize = 44;
 
-/// The operating system returned no random numbers.
+/// The OS random number generator failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the operating system returned no random numbers: {0}")]
 pub struct RandomnessError(pub String);
@@ -34,20 +34,20 @@ pub(crate) fn fill_random(bytes: &mut [u8]) -> Result<(), RandomnessError> {
     SysRng.try_fill_bytes(bytes).map_err(|error| RandomnessError(error.to_string()))
 }
 
-/// The reason why an input is not a key. The text never quotes the input.
+/// An error parsing a key. The message never quotes the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// The key does not have 16, 24 or 32 bytes.
+    /// The key isn't 16, 24 or 32 bytes long.
     #[error("the key has {len} bytes; it must have 16, 24 or 32")]
     WrongLength {
-        /// The length of the input in bytes, after decoding.
+        /// The decoded length in bytes.
         len: usize,
     },
     /// The text is not base64.
     #[error("the key is not valid base64")]
     NotBase64,
-    /// The text is not base64, and would be a valid key in hexadecimal.
+    /// The text isn't a valid base64 key, but would be a valid hexadecimal one.
     #[error("the key looks like hexadecimal; convert it to base64")]
     LooksLikeHex,
     /// The text does not consist of pairs of hexadecimal digits.
@@ -67,7 +67,7 @@ pub enum KeySize {
 }
 
 impl KeySize {
-    /// Returns the length of such a key in bytes.
+    /// Returns the key length in bytes.
     pub const fn bytes(self) -> usize {
         match self {
             Self::Bits128 => 16,
@@ -86,13 +86,13 @@ impl KeySize {
     }
 }
 
-/// A key that the members of a cluster share.
+/// A secret key shared by all cluster members.
 ///
-/// Its bytes are erased when it is dropped, compared in constant time, and never printed. `Debug`
-/// shows the fingerprint and the size.
+/// The key material is zeroed on drop, compared in constant time, and never printed. `Debug` shows
+/// only the fingerprint and size.
 ///
-/// The bytes are on the heap, so moving a key leaves no copy behind. Each clone has its own copy,
-/// which is erased too.
+/// The bytes live on the heap, so moving a key doesn't leave a copy behind. Each clone zeroes its
+/// own copy.
 #[derive(Clone)]
 pub struct SecretKey {
     bytes: Box<[u8]>,
@@ -114,20 +114,20 @@ impl Drop for SecretKey {
 impl ZeroizeOnDrop for SecretKey {}
 
 impl SecretKey {
-    /// Creates a key from its bytes. The caller erases its own copy.
+    /// Creates a key by copying `bytes`. Zeroing the original is up to you.
     ///
     /// # Errors
-    /// Fails if there are not 16, 24 or 32 bytes.
+    /// Fails unless the input is 16, 24 or 32 bytes long.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, KeyError> {
         let size = KeySize::of(bytes.len())?;
         Ok(Self { bytes: bytes.into(), size })
     }
 
-    /// Parses a key in base64, as `serf keygen` and `consul keygen` print it.
+    /// Parses a base64 key, as printed by `serf keygen` and `consul keygen`.
     ///
-    /// The alphabet may be the standard or the URL-safe one, and the padding is optional.
-    /// Surrounding white space is ignored. A string of 32 hexadecimal digits is also valid base64,
-    /// for a key of 24 bytes: see [`looks_like_hex`](Self::looks_like_hex).
+    /// Accepts the standard and URL-safe alphabets, with or without padding, and ignores
+    /// surrounding whitespace. Note that 32 hex digits are also valid base64 for a 24-byte key; see
+    /// [`looks_like_hex`](Self::looks_like_hex).
     ///
     /// # Errors
     /// Fails if the text is not base64, or does not encode 16, 24 or 32 bytes.
@@ -152,7 +152,7 @@ impl SecretKey {
         Self::from_bytes(&bytes)
     }
 
-    /// Parses a key in hexadecimal, in upper or lower case. Surrounding white space is ignored.
+    /// Parses a hexadecimal key, ignoring case and surrounding whitespace.
     ///
     /// # Errors
     /// Fails if the text is not hexadecimal, or does not encode 16, 24 or 32 bytes.
@@ -174,27 +174,26 @@ impl SecretKey {
     /// Generates a random key.
     ///
     /// # Errors
-    /// Fails if the operating system returns no random numbers.
+    /// Fails if the operating system can't provide randomness.
     pub fn generate(size: KeySize) -> Result<Self, RandomnessError> {
         let mut key = Self { bytes: vec![0; size.bytes()].into(), size };
         fill_random(&mut key.bytes)?;
         Ok(key)
     }
 
-    /// Returns the key in base64, as [`from_base64`](Self::from_base64) parses it.
+    /// Encodes the key as base64, the inverse of [`from_base64`](Self::from_base64).
     ///
-    /// The text is secret. It is erased when it is dropped; the caller erases other copies.
+    /// The string is secret and is zeroed on drop, but any copies that you make aren't.
     pub fn to_base64(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(MAX_BASE64_BYTES));
         STANDARD.encode_string(&self.bytes, &mut text);
         text
     }
 
-    /// Returns whether the key's base64 consists of hexadecimal digits, which practically never
-    /// happens by chance.
+    /// Returns whether the key's base64 form contains only hex digits.
     ///
-    /// The author of such a key probably meant 16 bytes in hexadecimal. A program that reads the
-    /// string that way has another key.
+    /// This almost never happens by chance, so the text was probably meant as a 16-byte hexadecimal
+    /// key. A program that parses it that way ends up with a different key.
     pub fn looks_like_hex(&self) -> bool {
         self.to_base64().bytes().all(|byte| byte.is_ascii_hexdigit())
     }
@@ -209,10 +208,10 @@ impl SecretKey {
         self.size
     }
 
-    /// Returns the public name of the key.
+    /// Returns the key's public identifier.
     ///
-    /// It does not help an attacker to find a generated key. If the key was derived from a weak
-    /// passphrase, an attacker can check guesses against it.
+    /// The fingerprint doesn't help an attacker recover a random key, but does let them check
+    /// guesses if the key was derived from a weak passphrase.
     pub fn fingerprint(&self) -> Fingerprint {
         let hash = Sha256::new().chain_update(FINGERPRINT_DOMAIN).chain_update(&self.bytes);
         let hash = hash.finalize();
@@ -221,9 +220,10 @@ impl SecretKey {
         Fingerprint(bytes)
     }
 
-    /// Derives the secret with which a transport proves this key. The secret opens no message.
+    /// Derives the secret that a transport uses to prove that it holds this key.
     ///
-    /// It is the SHA-256 hash of `"memberlist transport secret v1\0"` and the key.
+    /// This is the SHA-256 hash of `"memberlist transport secret v1\0"` and the key, and can't
+    /// decrypt messages.
     pub fn transport_secret(&self) -> [u8; 32] {
         Sha256::new().chain_update(TRANSPORT_DOMAIN).chain_update(&self.bytes).finalize().into()
     }
@@ -263,12 +263,12 @@ impl FromStr for SecretKey {
     }
 }
 
-/// The text is not a fingerprint.
+/// An error parsing a fingerprint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invalid fingerprint; it must have 16 hexadecimal digits")]
 pub struct FingerprintParseError;
 
-/// The public name of a key, written as 16 hexadecimal digits.
+/// A key's public identifier, written as 16 hexadecimal digits.
 ///
 /// It is the first 8 bytes of the SHA-256 hash of `"memberlist key fingerprint v1\0"` and the key.
 /// A key has the same fingerprint on every node.

@@ -1,16 +1,16 @@
-//! The installed keys. The primary key seals, and all keys open.
+//! Holds several keys at once, so that a cluster can rotate them without downtime.
 //!
-//! **Rotation** without an interruption takes three steps: install the new key, activate it, and
-//! remove the old one. Each step must be finished on all members before the next one starts. Then
-//! members can always open each other's messages, whichever key is their primary.
+//! The primary key encrypts, and any key can decrypt. **Rotation** takes three steps: install the
+//! new key, activate it, and remove the old one. As long as every member finishes each step before
+//! the next begins, members can always decrypt each other's messages.
 //!
-//! **Removal** takes two steps, since a program that rotates the keys of many members cannot see
-//! all of them at the same time. The first step is [`retire`](Keyring::retire): a retired key still
-//! opens messages, and cannot become the primary. Each installation and retirement gives the key a
-//! new revision. A later step can require a revision, to exclude changes since the key was listed.
+//! **Removal** takes two steps, because whoever rotates a cluster's keys can't observe every member
+//! at once. The first is [`retire`](Keyring::retire), after which the key still decrypts but can't
+//! become primary. Installing or retiring a key gives it a new revision, which a later step can
+//! check to rule out changes since the key was listed.
 //!
-//! There is always exactly one primary key. Each message uses one immutable snapshot of the
-//! keyring. So a message never sees half of a change, and changes do not delay messages.
+//! There is always exactly one primary key. Each message uses an immutable snapshot of the keyring,
+//! so it never sees a partial update or waits for one.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -22,10 +22,10 @@ use arc_swap::ArcSwap;
 use crate::aes::Cipher;
 use crate::key::{Fingerprint, KeySize, SecretKey};
 
-/// The maximum of keys in a keyring. Two or three are usual.
+/// The maximum number of keys in a keyring. Two or three is typical.
 ///
-/// A message that no key opens costs one attempt for each key. So this also limits the work that a
-/// packet from outside the cluster can cause.
+/// An undecryptable message costs one attempt per key, so this also bounds the work that an
+/// outsider's packet can cause.
 ///
 /// Because a schedule also rotates by message count, a cluster fills its keyrings at about 780,000
 /// messages per second with a one-day grace period, or 110,000 with a week. They also fill up if
@@ -33,19 +33,16 @@ use crate::key::{Fingerprint, KeySize, SecretKey};
 /// further hosts.
 pub const MAX_KEYS: usize = 64;
 
-/// The number of messages sealed under one key by this process after which the caller gets a
-/// warning.
+/// The number of messages that this process can encrypt under one key before it gets a warning.
 ///
-/// With random nonces of 96 bits, a key is safe for 2^32 messages. Above that, the probability that
-/// two messages share a nonce exceeds 2^-32. Two such messages reveal their contents and allow
-/// forgeries.
+/// With random 96-bit nonces, a key is safe for 2^32 messages. Beyond that, the chance of a nonce
+/// collision exceeds 2^-32, and a collision exposes both messages and allows forgeries.
 ///
-/// The limit applies to all members together, and this crate counts only the messages of one
-/// process. A node of `memberlist` estimates the count of its whole cluster, and warns when that
-/// reaches this number.
+/// That limit is cluster-wide, but this crate only counts one process's messages. A `memberlist`
+/// node estimates the total for its cluster, and warns when that reaches this number.
 pub const NONCE_WARNING: u64 = 1 << 31;
 
-/// The reason why a keyring was not changed.
+/// An error updating a keyring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyringError {
@@ -55,13 +52,13 @@ pub enum KeyringError {
     /// The primary key cannot be removed.
     #[error("key {0} is the primary key and cannot be removed; activate another key first")]
     IsPrimary(Fingerprint),
-    /// The keyring has [`MAX_KEYS`] keys.
+    /// The keyring already holds [`MAX_KEYS`] keys.
     #[error("the keyring is full with {MAX_KEYS} keys; remove one first")]
     Full,
     /// Another key has the same fingerprint. With generated keys, this does not happen in practice.
     #[error("another key with fingerprint {0} is installed; generate a new key")]
     FingerprintTaken(Fingerprint),
-    /// The key is retired, so it is about to be removed.
+    /// The key is retired and awaiting removal.
     #[error("key {0} is retired; install it again before you activate it")]
     Retired(Fingerprint),
     /// The key no longer has the required revision.
@@ -73,23 +70,22 @@ pub enum KeyringError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct KeyInfo {
-    /// The public name of the key.
+    /// The key's public identifier.
     pub fingerprint: Fingerprint,
     /// The length of the key.
     pub size: KeySize,
-    /// Whether this is the primary key, which seals.
+    /// Whether this is the primary key, used for encryption.
     pub primary: bool,
-    /// Whether the key is about to be removed. A retired key opens messages, and cannot become the
-    /// primary.
+    /// Whether the key is awaiting removal. A retired key still decrypts, but can't become primary.
     pub retired: bool,
-    /// A number that changes whenever the key is installed or retired, and at every start of the
-    /// process. The higher of two revisions in one keyring belongs to the later change.
+    /// Changes whenever the key is installed or retired, and on every process restart. Within a
+    /// keyring, later changes have higher revisions.
     pub revision: u64,
-    /// The number of messages that this process has sealed with the key since it was installed.
+    /// How many messages this process has encrypted with the key since installing it.
     ///
-    /// A key that is removed and installed again starts from zero, although its nonces remain used.
+    /// Removing and reinstalling a key resets the count, but not the risk of nonce reuse.
     pub sealed: u64,
-    /// The number of messages that this process has opened with the key since it was installed.
+    /// How many messages this process has decrypted with the key since installing it.
     pub opened: u64,
 }
 
@@ -306,12 +302,14 @@ struct Shared {
     label: OnceLock<Vec<u8>>,
 }
 
-/// The keys of a node. The primary key seals. All keys can open, and the primary is tried first.
+/// A node's encryption keys.
 ///
-/// Clones are cheap and share the same keys. All methods can be called from any thread. Changes and
-/// messages do not wait for each other.
+/// Encryption uses the primary key, while decryption tries every key, primary first.
 ///
-/// The memory of a removed key is erased when the last message that uses it is finished.
+/// Clones are cheap, share the same keys, and can be used from any thread. Key updates and messages
+/// never block each other.
+///
+/// A removed key is zeroed once the last message using it has been processed.
 #[derive(Clone)]
 pub struct Keyring {
     shared: Arc<Shared>,
@@ -353,10 +351,10 @@ impl Keyring {
         self.shared.ring.load()
     }
 
-    /// Returns a keyring with the same keys that ignores later changes of this one.
+    /// Returns a snapshot that is unaffected by later changes to this keyring.
     ///
-    /// An exchange that started with these keys can finish with them. Both keyrings share the
-    /// counts of each key.
+    /// This lets an exchange finish with the keys that it started with. Usage counts are still
+    /// shared.
     pub fn frozen(&self) -> Self {
         let shared = Shared {
             ring: ArcSwap::new(self.shared.ring.load_full()),
@@ -386,22 +384,22 @@ impl Keyring {
         Ok(result)
     }
 
-    /// Adds a key as the last one. From now on it opens messages.
+    /// Appends a key, which can decrypt messages immediately.
     ///
-    /// Returns `false` if the key is installed already. In that case it is no longer
-    /// [retired](Self::retire).
+    /// If the key is already installed, this clears its [retired](Self::retire) state and returns
+    /// `false`.
     ///
     /// # Errors
-    /// Returns [`KeyringError::Full`] if there are [`MAX_KEYS`] already.
+    /// Returns [`KeyringError::Full`] if the keyring already holds [`MAX_KEYS`] keys.
     pub fn install(&self, key: SecretKey) -> Result<bool, KeyringError> {
         // The key is prepared before the lock is taken, since this takes some time.
         let entry = Entry::new(key);
         self.change(|ring| ring.install(entry))
     }
 
-    /// Makes an installed key the primary, which seals from now on.
+    /// Makes an installed key the primary, so that it encrypts new messages.
     ///
-    /// The previous primary still opens messages. Activating the primary changes nothing.
+    /// The previous primary can still decrypt. Does nothing if the key is already primary.
     ///
     /// # Errors
     /// - [`KeyringError::NotInstalled`] if there is no such key.
@@ -413,7 +411,7 @@ impl Keyring {
     /// Activates a key if it still has this [`revision`](KeyInfo::revision).
     ///
     /// # Errors
-    /// The same as for [`activate`](Self::activate), and [`KeyringError::Changed`].
+    /// Fails like [`activate`](Self::activate), or with [`KeyringError::Changed`].
     pub fn activate_if(
         &self,
         fingerprint: &Fingerprint,
@@ -422,10 +420,10 @@ impl Keyring {
         self.change(|ring| ring.activate(fingerprint, Some(revision)))
     }
 
-    /// Retires a key, which is the first step of its removal.
+    /// Retires a key in preparation for removing it.
     ///
-    /// The key still opens messages, and cannot be activated until it is installed again. Retiring
-    /// it again changes nothing. The keyring file does not store this state.
+    /// A retired key still decrypts, but can't be activated unless it is reinstalled. Retiring is
+    /// idempotent, and isn't saved in the keyring file.
     ///
     /// # Errors
     /// - [`KeyringError::IsPrimary`] for the primary key.
@@ -434,7 +432,7 @@ impl Keyring {
         self.change(|ring| ring.retire(fingerprint))
     }
 
-    /// Removes a key, retired or not. From now on it opens no messages.
+    /// Removes a key, retired or not, so that it no longer decrypts messages.
     ///
     /// # Errors
     /// - [`KeyringError::IsPrimary`] for the primary key.
@@ -446,7 +444,7 @@ impl Keyring {
     /// Removes a key if it is retired and still has this [`revision`](KeyInfo::revision).
     ///
     /// # Errors
-    /// The same as for [`remove`](Self::remove), and [`KeyringError::Changed`].
+    /// Fails like [`remove`](Self::remove), or with [`KeyringError::Changed`].
     pub fn remove_if(&self, fingerprint: &Fingerprint, revision: u64) -> Result<(), KeyringError> {
         self.change(|ring| ring.remove(fingerprint, Some(revision)))
     }
@@ -467,8 +465,7 @@ impl Keyring {
         self.snapshot().find(fingerprint).is_some()
     }
 
-    /// Returns copies of the keys themselves, the primary first. The keyring file and other members
-    /// need them.
+    /// Returns copies of the secret keys, primary first, for saving or sending to other members.
     pub fn keys(&self) -> Vec<SecretKey> {
         self.snapshot().entries().map(|entry| entry.key.clone()).collect()
     }

@@ -3,9 +3,9 @@
 //! A label is the outermost header, `f4 | len u8 | label`. It precedes every packet, and the start
 //! of a dialled stream.
 //!
-//! A label prevents mistakes, and is not secret, since it is sent in plaintext. With encryption it
-//! is authenticated as associated data. The rules are those of Go memberlist with one exception: a
-//! second header is refused at once, and not later as an unknown message.
+//! Labels guard against misconfiguration. They are sent in plaintext, so they aren't secret, but
+//! encryption authenticates them as associated data. The rules match Go memberlist's, except that a
+//! second header is rejected immediately rather than later as an unknown message.
 
 use std::fmt;
 use std::str::FromStr;
@@ -30,29 +30,28 @@ pub struct LabelTooLong {
     pub len: usize,
 }
 
-/// The reason why a packet or stream does not belong to this cluster. Either the data is invalid,
-/// or the settings differ.
+/// A packet or stream failed the label check, because it is malformed or the configs differ.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabelError {
-    /// The peer sent no label, and this node has one.
+    /// This node has a label, but the peer didn't send one.
     #[error("the peer sent no label, but this node's label is {expected:?}")]
     Missing {
-        /// The label of this node.
+        /// This node's label.
         expected: Label,
     },
-    /// The peer sent a label, and this node has none.
+    /// The peer sent a label, but this node doesn't have one.
     #[error("the peer's label is {received}, but this node has no label")]
     Unexpected {
-        /// The label of the peer.
+        /// The peer's label.
         received: ReceivedLabel,
     },
-    /// The peer sent another label.
+    /// The peer sent a different label.
     #[error("the peer's label is {received}, but this node's label is {expected:?}")]
     Mismatch {
-        /// The label of this node.
+        /// This node's label.
         expected: Label,
-        /// The label of the peer.
+        /// The peer's label.
         received: ReceivedLabel,
     },
     /// There is a second label header, or one that the transport should have removed.
@@ -66,7 +65,7 @@ pub enum LabelError {
     Empty,
 }
 
-/// A received label for display: its first bytes, with everything except printable ASCII escaped.
+/// A received label that is safe to display: truncated, with all but printable ASCII escaped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ReceivedLabel {
     beginning: [u8; MAX_SHOWN_BYTES],
@@ -99,9 +98,9 @@ impl fmt::Debug for ReceivedLabel {
     }
 }
 
-/// The name of a cluster on a shared network, with up to 255 bytes.
+/// A name of up to 255 bytes that identifies a cluster on a shared network.
 ///
-/// The default is the empty label: packets and streams then have no label header. Cheap to clone.
+/// Defaults to the empty label, which doesn't add a header to packets or streams. Cheap to clone.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(Option<Arc<str>>);
 
@@ -128,7 +127,7 @@ impl Label {
         self.0.as_deref().unwrap_or_default()
     }
 
-    /// Returns the bytes of the text. They are the associated data of packets.
+    /// Returns the label's bytes, which packets use as associated data.
     pub fn as_bytes(&self) -> &[u8] {
         self.as_str().as_bytes()
     }
@@ -170,8 +169,8 @@ impl Label {
 
     /// Checks that a packet belongs to this cluster, and returns the part after the header.
     ///
-    /// Set `skip_inbound_check` if the transport removes the header itself. Every packet then
-    /// counts as one of this cluster, and a header is refused.
+    /// Set `skip_inbound_check` if the transport strips the header itself. Packets are then assumed
+    /// to belong to this cluster, and rejected if they still have a header.
     ///
     /// # Errors
     /// See [`LabelError`].
@@ -183,7 +182,7 @@ impl Label {
         Ok(&packet[self.checked_header(packet, skip_inbound_check)?..])
     }
 
-    /// Works like [`check`](Self::check), for a packet that is then opened in place.
+    /// Like [`check`](Self::check), but returns a mutable slice for in-place decryption.
     ///
     /// # Errors
     /// See [`LabelError`].
@@ -273,8 +272,8 @@ pub enum LabelStep {
     NeedMore,
     /// The header is complete, or there is none.
     Done {
-        /// The number of bytes in the last call that belong to the header. The next reader of the
-        /// stream gets the rest.
+        /// How many bytes from the last call were part of the header. Pass the rest to the stream's
+        /// next reader.
         consumed: usize,
     },
 }
@@ -285,8 +284,8 @@ pub enum LabelStep {
 /// [`check`](Self::check). If the stream ends earlier, call [`finish`](Self::finish). A peer that
 /// connects and closes at once has sent no label, which is not an error.
 ///
-/// The reader consumes only the header. It inspects the next byte to detect a second header. Every
-/// dialling side sends at least one byte there.
+/// The reader consumes only the header, but peeks at the next byte to detect a second one. The
+/// dialling side always sends at least that byte.
 #[derive(Clone, Debug)]
 pub struct LabelReader {
     header: [u8; MAX_HEADER],
@@ -351,10 +350,10 @@ impl LabelReader {
         &self.header[..self.have]
     }
 
-    /// Ends the header. Call this if the stream ends before the header is done.
+    /// Signals that the stream ended before the reader was done.
     ///
     /// # Errors
-    /// Returns [`LabelError::Truncated`] in the middle of a header, or the error of
+    /// Returns [`LabelError::Truncated`] if it ended mid-header, or any earlier error from
     /// [`push`](Self::push).
     pub fn finish(&mut self) -> Result<(), LabelError> {
         if let Some(error) = &self.failed {
@@ -365,13 +364,13 @@ impl LabelReader {
         Ok(())
     }
 
-    /// Returns the received label, which is empty without a header. Returns `None` if the header is
+    /// Returns the received label (empty if there was no header), or `None` if the header is
     /// incomplete.
     pub fn received(&self) -> Option<&[u8]> {
         self.done.then(|| label_in(self.taken()))
     }
 
-    /// Checks that the stream belongs to the cluster `expected`, by the rules of [`Label::check`].
+    /// Checks the stream's label against `expected`, like [`Label::check`].
     ///
     /// # Errors
     /// See [`LabelError`]. An incomplete header is [`LabelError::Truncated`].

@@ -1,18 +1,16 @@
-//! Keys, encryption and labels of a cluster: the outer layers of packets and streams.
+//! Keys, encryption and labels for a cluster's packets and streams.
 //!
-//! This crate works on bytes and keys. It uses no sockets and does not depend on the protocol's
-//! messages.
+//! This crate works purely on bytes and keys, independently of sockets and protocol messages.
 //!
-//! - [`SecretKey`] is a key, and [`Fingerprint`] its public name. [`Keyring`] has the installed
-//!   keys, and [`KeyringFile`] stores them.
+//! - [`SecretKey`] is a key, identified publicly by its [`Fingerprint`]. [`Keyring`] holds the
+//!   installed keys, and [`KeyringFile`] persists them.
 //! - [`seal`] and [`open`] encrypt and decrypt packets. [`seal_frame`], [`FrameHeader`] and
 //!   [`open_frame`] do the same for streams.
 //! - [`Label`] and [`LabelReader`] mark packets and streams with the name of their cluster.
 //!
-//! Labels, packets, the keyring file and frames with [`FramePlace::First`] are compatible with
-//! HashiCorp's Go memberlist. Frames with another place are not, since the place is authenticated.
-//! `memberlist` uses them for all frames of a stream except the first one of the side that opened
-//! it.
+//! Labels, packets, the keyring file and [`FramePlace::First`] frames are compatible with
+//! HashiCorp's Go memberlist. Other frames aren't, because their place is authenticated.
+//! `memberlist` uses those for everything on a stream after the dialling side's first frame.
 //!
 //! # Bytes
 //!
@@ -22,41 +20,38 @@
 //! message  version u8 | nonce 12 | ciphertext | tag 16
 //! ```
 //!
-//! The cipher is AES in Galois/counter mode. The length of the key selects AES-128, AES-192 or
-//! AES-256. The label's header exists only if a label is configured. On a stream, only the dialling
-//! side sends it.
+//! The cipher is AES-GCM, and the key length selects AES-128, AES-192 or AES-256. The label header
+//! is present only if a label is configured, and on streams only the dialling side sends it.
 //!
-//! A content of n bytes makes a message of n + 29 bytes in version 1. Version 0 adds 1 to 16 bytes
-//! of padding, up to a multiple of 16.
+//! In version 1, n bytes of plaintext encrypt to n + 29 bytes. Version 0 adds 1 to 16 bytes of
+//! padding to reach a multiple of 16.
 //!
 //! # Guarantees and limits
 //!
-//! If a message opens, a holder of one of the keys has sealed it, and its content is unchanged. The
-//! associated data is authenticated too: the label of a packet; the header, label and place of a
-//! frame.
+//! A message that decrypts successfully was encrypted by a key holder, and hasn't been modified.
+//! This also covers the associated data: a packet's label, or a frame's header, label and place.
 //!
 //! - **Sender**: not authenticated. All members share the keys, so each one can impersonate any
 //!   other.
-//! - **Time**: not authenticated. A captured message opens again while its key is installed. The
-//!   protocol above must tolerate repeated messages.
-//! - **Version byte**: not authenticated. This is harmless while version 0 is refused, which is the
-//!   default. Go peers of protocol version 1 need version 0. If it is accepted, an attacker can
-//!   truncate a captured version 1 message whose content consists of whole blocks and ends like
-//!   padding.
+//! - **Time**: not authenticated. A captured message can be replayed while its key is installed, so
+//!   the protocol above must tolerate duplicates.
+//! - **Version byte**: not authenticated. This is harmless as long as version 0 is rejected, which
+//!   is the default. If you accept it for Go peers on protocol version 1, an attacker can truncate
+//!   a captured version 1 message whose plaintext is block-aligned and ends in valid padding.
 //! - **Label and length** are not secret.
 //!
 //! # When to replace a key
 //!
-//! A nonce is 96 bits of SipHash-1-3 over the system time and the message's first 2,048 bytes,
-//! under a fresh random key. This construction is the library's own. The nonces are pseudorandom,
-//! so one key is safe for 2^32 messages of all members together.
+//! A key is safe for 2^32 messages across the whole cluster, because nonces are pseudorandom. Each
+//! is 96 bits of SipHash-1-3 over the system time and the message's first 2,048 bytes, under a
+//! fresh random key. This construction is specific to this library.
 //!
 //! - [`KeyInfo::sealed`] counts the messages of this process. [`Sealed::nonce_warning`] reports
 //!   once that the count has reached [`NONCE_WARNING`].
-//! - Replace the key then, and continue to seal until that is done. Members that stop sending would
+//! - Rotate the key at that point, but keep encrypting in the meantime, because going silent would
 //!   do more harm.
-//! - The keys of that hash come from generators in memory, which a `fork` or a restored snapshot of
-//!   a virtual machine copies. A nonce then repeats if both the time and those bytes repeat.
+//! - The hash keys come from in-memory generators, which a `fork` or a restored VM snapshot
+//!   duplicates. A nonce then repeats if both the time and those bytes do.
 //!
 //! # Example
 //!

@@ -1,15 +1,14 @@
-//! Nonces: 96 bits of SipHash-1-3 over the system time and the message's first 2,048 bytes, under a
-//! fresh random key. Go memberlist uses plain random bits instead.
+//! Generates nonces for keys that members share without coordination, which rules out counters.
 //!
-//! Members share keys without coordinating their nonces, so they cannot use counters. A system call
-//! for each packet would take as long as sealing a small one. So each thread has its own ChaCha
-//! generator, which is cryptographically secure. The operating system provides a new seed after
-//! [`NONCES_PER_SEED`] nonces. This limits what an attacker with access to the process's memory
-//! learns.
+//! A nonce is 96 bits of SipHash-1-3 over the system time and the message's first 2,048 bytes,
+//! under a fresh random key. Go memberlist uses plain random bits instead.
 //!
-//! A virtual machine that returns to a memory snapshot restores the generator, and may restore that
-//! of the operating system too. So the generator gives only the key of the hash. After a restored
-//! snapshot, a nonce repeats if both inputs of the hash repeat.
+//! A system call per packet would cost as much as encrypting a small one, so each thread has its
+//! own cryptographically secure ChaCha generator. It is reseeded from the OS every
+//! [`NONCES_PER_SEED`] nonces, which limits what an attacker can learn from the process's memory.
+//!
+//! Restoring a VM snapshot rewinds this generator, and possibly the operating system's too. That is
+//! why it only supplies the hash key: after a restore, a nonce repeats only if both hash inputs do.
 
 use std::cell::RefCell;
 use std::hash::Hasher;

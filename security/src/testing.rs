@@ -1,14 +1,14 @@
-//! Sealing with a chosen nonce, for tests that compare bytes.
+//! Encryption with a fixed nonce, for tests that compare exact bytes.
 //!
-//! Not for applications: a nonce that is used twice with one key reveals the contents. This module
-//! can change at any time.
+//! Don't use this in applications: reusing a nonce with the same key exposes the plaintext. This
+//! module can change at any time.
 
 use crate::cipher::{self, HEAD, SealError, Sealed, Version};
 use crate::frame::{self, FRAME_HEAD};
 use crate::keyring::Keyring;
 use crate::label::Label;
 
-/// Works like [`seal`](crate::seal), with this nonce.
+/// Like [`seal`](crate::seal), but uses the given nonce.
 ///
 /// # Errors
 /// Returns [`SealError::NoRoom`].
@@ -24,7 +24,7 @@ pub fn seal_with_nonce(
     cipher::seal_checked(keyring.snapshot().primary(), version, nonce, aad, buffer, start)
 }
 
-/// Works like [`seal_frame`](crate::seal_frame), with this nonce.
+/// Like [`seal_frame`](crate::seal_frame), but uses the given nonce.
 ///
 /// # Errors
 /// Returns [`SealError::NoRoom`].

@@ -1,4 +1,4 @@
-//! Describes rejected certificates, in the same words for all transports.
+//! Describes certificate rejections consistently across transports.
 
 use std::io;
 
@@ -29,13 +29,12 @@ pub fn describe_sent(alert: u8) -> Option<String> {
     reason(alert).map(|why| format!("{SENT}{why}"))
 }
 
-/// Describes an alert of the peer, if it is about a certificate.
+/// Describes an alert from the peer, if it is about a certificate.
 pub fn describe_received(alert: u8) -> Option<String> {
     reason(alert).map(|why| format!("{RECEIVED}{why}"))
 }
 
-/// Converts an error of rustls into a [`HandshakeRejection`] with a plain description. Other errors
-/// stay as they are.
+/// Converts a rustls error into a readable [`HandshakeRejection`], passing other errors through.
 pub fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return error;

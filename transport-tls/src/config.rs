@@ -1,4 +1,4 @@
-//! This node's certificate, and the verification of peers.
+//! Configures this node's certificate and how it verifies peers.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::verify::{ClusterVerifier, name_of};
 use crate::x509::Certificate;
 use crate::{TlsError, TlsFiles};
 
-/// The application protocol that both ends must support (RFC 7301). Its number increases with each
+/// The ALPN protocol that both ends must support (RFC 7301). Its version is bumped for each
 /// incompatible change.
 pub const ALPN: &[u8] = b"memberlist/1";
 
@@ -30,19 +30,18 @@ const NO_SERVER_NAME: &str = "memberlist.invalid";
 
 /// This node's certificate and private key, and the CAs that it trusts.
 ///
-/// Both sides of a connection verify each other, with TLS 1.3. A peer is accepted if its
-/// certificate chain leads to one of the CAs, and the chain and that CA are currently valid.
+/// Connections use mutual TLS 1.3. A peer is accepted if its certificate chains to a trusted CA,
+/// and both the chain and the CA are currently valid.
 ///
-/// - **CA**: use one that issues certificates for this cluster only, since everybody with a
-///   certificate of it can join.
+/// - **CA**: use one dedicated to this cluster, because anyone with a certificate from it can join.
 /// - **Host names** are not checked, since members change their addresses.
 ///   [`bind_names`](Self::bind_names) checks member names instead.
 /// - **Extended key usage**: if the node's certificate has one, it must list both `serverAuth` and
 ///   `clientAuth`.
-/// - **Resumption and 0-RTT** are off. So every connection verifies the current certificates, and
-///   no data can be replayed.
-/// - **Cryptography**: the provider of rustls that the process has installed when the certificates
-///   are loaded. Without one, the cargo features choose it.
+/// - **Resumption and 0-RTT** are disabled, so every connection verifies the current certificates
+///   and data can't be replayed.
+/// - **Cryptography** comes from the process-wide rustls provider if one is installed when the
+///   certificates are loaded, and otherwise from the cargo features.
 #[derive(Clone)]
 pub struct TlsConfig {
     server: Arc<ServerConfig>,
@@ -59,19 +58,18 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// Reads certificates from files in PEM or DER. [`TlsFiles`] can also follow their changes.
+    /// Loads certificates from PEM or DER files. To watch them for changes, use [`TlsFiles`].
     ///
     /// - `cert`: this node's certificate and its intermediate CAs, in any order.
     /// - `key`: its private key, in PKCS #8, PKCS #1 or SEC 1.
-    /// - `ca`: the certificates of one or more CAs. In PEM, their revocation lists may stand beside
-    ///   them.
+    /// - `ca`: one or more CA certificates. A PEM file may also include their revocation lists.
     ///
-    /// A certificate that has expired or is from another CA is not an error here: see
-    /// [`check`](Self::check).
+    /// A certificate that has expired or comes from another CA still loads; use
+    /// [`check`](Self::check) to catch that.
     ///
     /// # Errors
-    /// Returns a [`TlsError`] with the path of the file, also for a form of certificate that no
-    /// peer can accept.
+    /// Returns a [`TlsError`] with the offending file's path, including for a kind of certificate
+    /// that no peer can accept.
     pub fn from_pem_files(
         cert: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -124,15 +122,13 @@ impl TlsConfig {
         }
     }
 
-    /// Uses certificates in DER: this node's chain with its own certificate first, its private key,
-    /// and the CAs.
+    /// Creates a config from a DER certificate chain (leaf first), its private key, and the CAs.
     ///
-    /// A [`RootCertStore`] has no dates, so expired CAs in it stay trusted. Remove them, or use
-    /// [`from_pem`](Self::from_pem).
+    /// A [`RootCertStore`] doesn't keep validity dates, so expired CAs stay trusted. Remove them,
+    /// or use [`from_pem`](Self::from_pem).
     ///
     /// # Errors
-    /// Returns [`TlsError`] if the key does not belong to the certificate, or one of them is
-    /// malformed.
+    /// Returns [`TlsError`] if the key doesn't match the certificate, or either is malformed.
     pub fn from_der(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -182,13 +178,12 @@ impl TlsConfig {
         Ok(Self { own_name, checks_server_name: false, secret: Some(secret), own, ..tls })
     }
 
-    /// Uses custom rustls configurations, for example with keys in hardware or one-sided TLS.
+    /// Uses custom rustls configs, for example for hardware-backed keys or one-way TLS.
     ///
     /// This function sets the ALPN protocol, and disables resumption and 0-RTT.
     ///
-    /// The client's verifier receives the member's name. For the seeds of a join, whose names are
-    /// unknown, it receives the IP address. The server's verifier decides on peers that dial this
-    /// node.
+    /// The client's verifier receives the member's name, or the IP address when joining a seed
+    /// whose name is unknown. The server's verifier checks peers that dial this node.
     ///
     /// # Errors
     /// - [`TlsError::OldTls`] if the configurations lack TLS 1.3.
@@ -224,10 +219,9 @@ impl TlsConfig {
         Ok(tls)
     }
 
-    /// Creates a configuration without a certificate and without a CA, so every handshake with it
-    /// fails.
+    /// Creates a config with neither a certificate nor a CA, which fails every handshake.
     ///
-    /// The QUIC transport takes it as the choice to use the cluster's keys instead.
+    /// It tells the QUIC transport to authenticate with the cluster keys instead.
     #[doc(hidden)]
     pub fn empty() -> Result<Self, TlsError> {
         let server = ServerConfig::builder_with_provider(provider())
@@ -260,20 +254,20 @@ impl TlsConfig {
         Ok(())
     }
 
-    /// Sets whether a certificate is valid for one member only. Default off.
+    /// Sets whether each certificate is tied to a single member name. Off by default.
     ///
-    /// That member's name must equal the first DNS name among the certificate's subject alternative
-    /// names. Upper and lower case differ.
+    /// The member's name must match the first DNS name among the certificate's subject alternative
+    /// names. The comparison is case-sensitive.
     ///
-    /// A node then rejects what a peer sends about itself under another name:
+    /// If a peer uses any other name for itself, the node rejects:
     /// - connections that were dialled by name;
     /// - pings, acks and requests;
     /// - updates that place another member at the peer's own address.
     ///
-    /// Updates about *third* members are still trusted, since gossip depends on them. So no member
-    /// can impersonate another one, but a member can still send false updates about others.
+    /// This prevents impersonation, but a member can still spread false updates about *other*
+    /// members, because gossip depends on trusting those.
     ///
-    /// Only names that are valid in DNS can be bound: letters, digits, `-`, `_` and dots.
+    /// Only valid DNS names can be bound: letters, digits, `-`, `_` and dots.
     ///
     /// # Errors
     /// Returns [`TlsError::NoName`] if this node's certificate has no such name. This cannot be
@@ -309,14 +303,14 @@ impl TlsConfig {
         }
     }
 
-    /// Checks this node's certificate as peers with the same CAs and revocation lists do, in both
-    /// directions.
+    /// Checks that peers with the same CAs and revocation lists would accept this node's
+    /// certificate, as both client and server.
     ///
-    /// Transports log the error at their start, and refuse a reload. Configurations from
+    /// If the check fails, transports log the error at startup, and refuse a reload. Configs from
     /// [`from_rustls`](Self::from_rustls) always pass.
     ///
     /// # Errors
-    /// Returns the reason for which peers would reject this node now.
+    /// Returns the reason that peers would currently reject this node.
     pub fn check(&self) -> Result<(), TlsError> {
         self.own.as_deref().map_or(Ok(()), |own| own.check(UnixTime::now()))
     }
@@ -337,23 +331,24 @@ impl TlsConfig {
         }
     }
 
-    /// Returns the configuration for connections that peers open.
+    /// Returns the rustls config for inbound connections.
     pub fn server(&self) -> &Arc<ServerConfig> {
         &self.server
     }
 
-    /// Returns the configuration for connections that this node opens.
+    /// Returns the rustls config for outbound connections.
     pub fn client(&self) -> &Arc<ClientConfig> {
         &self.client
     }
 
-    /// Derives a secret from this node's private key and its address. The node has the same secret
-    /// after a restart. Nodes that share a private key have different ones.
+    /// Derives a secret from this node's private key and address.
+    ///
+    /// The secret is stable across restarts, and differs between nodes that share a private key.
     pub fn persistent_secret(&self, addr: SocketAddr) -> Option<[u8; 32]> {
         Some(hmac_sha256(&self.secret?, addr.to_string().as_bytes()))
     }
 
-    /// Returns the [`persistent_secret`](Self::persistent_secret) as a key of `ring`.
+    /// Returns the [`persistent_secret`](Self::persistent_secret) as a `ring` HMAC key.
     #[cfg(feature = "ring")]
     pub fn persistent_key(&self, addr: SocketAddr) -> Option<ring::hmac::Key> {
         Some(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &self.persistent_secret(addr)?))

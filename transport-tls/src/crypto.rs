@@ -1,4 +1,4 @@
-//! The choice of the cryptography: the provider of the process, or else that of the cargo features.
+//! Selects the crypto provider: the process-wide one if installed, or else by cargo feature.
 
 use std::sync::Arc;
 

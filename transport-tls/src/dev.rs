@@ -27,8 +27,8 @@ const VALIDITY_MARGIN: Duration = Duration::from_secs(3600);
 
 /// A certificate authority for one cluster, for development and tests.
 ///
-/// Its private key is in memory, and in a file if the caller writes one. Use a protected CA in
-/// production.
+/// Its private key is unprotected, both in memory and in any file you save it to. Use a secured CA
+/// in production.
 ///
 /// ```
 /// # #[cfg(feature = "dev-certs")] {
@@ -92,7 +92,7 @@ impl ClusterCa {
     /// Loads a CA from its certificate and private key.
     ///
     /// # Errors
-    /// Returns [`TlsError`] if one of them is malformed, or they do not belong together.
+    /// Returns [`TlsError`] if either is malformed, or the key doesn't match the certificate.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
         // Some editors add a byte-order mark.
         let cert_pem = cert_pem.trim_start_matches('\u{feff}');
@@ -110,19 +110,18 @@ impl ClusterCa {
         &self.cert_pem
     }
 
-    /// Returns the CA's private key in PEM. Everybody who has it can issue certificates for the
+    /// Returns the CA's private key as PEM. Anyone who has it can issue certificates for the
     /// cluster.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
 
-    /// Creates a certificate for the node with this name, valid for 90 days.
+    /// Issues a certificate for the named node, valid for 90 days.
     ///
-    /// Names that are not valid in DNS cannot be bound; see [`bind_names`](TlsConfig::bind_names).
+    /// Only valid DNS names work with [`bind_names`](TlsConfig::bind_names).
     ///
     /// # Errors
-    /// Returns [`TlsError::Make`] if the name is not ASCII, so that a certificate cannot contain
-    /// it.
+    /// Returns [`TlsError::Make`] if the name isn't ASCII, which certificates require.
     pub fn issue(&self, name: &str) -> Result<NodeCertificate, TlsError> {
         self.issue_for(name, DEFAULT_VALIDITY)
     }
@@ -131,7 +130,7 @@ impl ClusterCa {
     /// expired one.
     ///
     /// # Errors
-    /// The same as for [`issue`](Self::issue).
+    /// Fails like [`issue`](Self::issue).
     pub fn issue_for(&self, name: &str, valid_for: Duration) -> Result<NodeCertificate, TlsError> {
         let key = generate_key()?;
         let mut params = CertificateParams::new([name.to_owned()])?;
@@ -145,11 +144,12 @@ impl ClusterCa {
         Ok(NodeCertificate { cert_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// Returns a revocation list in PEM, with the `certificates` and all entries of the `earlier`
+    /// Returns a PEM revocation list covering `certificates` and every entry in the `earlier`
     /// lists.
     ///
-    /// Each input is the content of a file, in PEM or DER. Of a file with several certificates, all
-    /// those of this CA are revoked. The number of the new list is above those of the earlier ones.
+    /// Each input holds the contents of a PEM or DER file. If it has several certificates, all
+    /// those issued by this CA are revoked. The new list gets a higher CRL number than the earlier
+    /// ones.
     ///
     /// # Errors
     /// Returns [`TlsError::Unsupported`] if an input is not from this CA, and other errors if it is
@@ -221,10 +221,10 @@ impl ClusterCa {
         Ok(list.signed_by(&self.issuer)?.pem()?)
     }
 
-    /// Creates the complete TLS settings for the node with this name, with a new certificate.
+    /// Issues a certificate for the named node, and returns a ready-to-use TLS config.
     ///
     /// # Errors
-    /// The same as for [`issue`](Self::issue).
+    /// Fails like [`issue`](Self::issue).
     pub fn tls(&self, name: &str) -> Result<TlsConfig, TlsError> {
         let node = self.issue(name)?;
         TlsConfig::from_pem(
@@ -239,7 +239,7 @@ impl TlsConfig {
     /// Creates a CA for development and tests.
     ///
     /// # Errors
-    /// Returns [`TlsError::Make`] if the operating system returns no random numbers.
+    /// Returns [`TlsError::Make`] if the OS random number generator fails.
     pub fn cluster_ca() -> Result<ClusterCa, TlsError> {
         ClusterCa::new()
     }

@@ -1,11 +1,11 @@
-//! Errors of certificates.
+//! Certificate errors.
 
 use std::path::PathBuf;
 
 use memberlist_transport::EcoString;
 use rustls::{CertificateError, InconsistentKeys};
 
-/// The reason why certificates are unusable.
+/// An error loading, checking or creating certificates.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -20,10 +20,9 @@ pub enum TlsError {
     /// The text is not valid PEM.
     #[error("{what} is not PEM: {why}")]
     NotPem {
-        /// The source of the text: `"the certificate"`, `"the key"` or `"the CA"`, or the path of
-        /// the file.
+        /// Which input failed: `"the certificate"`, `"the key"`, `"the CA"`, or a file path.
         what: String,
-        /// The problem. It never contains parts of the text, which may be a private key.
+        /// What is wrong. This never quotes the input, which may be a private key.
         why: &'static str,
     },
     /// The PEM text has no certificate or private key.
@@ -31,19 +30,19 @@ pub enum TlsError {
     Missing {
         /// `"certificate"` or `"private key"`.
         kind: &'static str,
-        /// The source of the text, as in [`NotPem`](Self::NotPem).
+        /// Which input failed, as in [`NotPem`](Self::NotPem).
         what: String,
     },
-    /// Some certificates in a PEM text cannot be read.
+    /// Some certificates in the PEM input can't be read.
     ///
-    /// Each one must start at the beginning of a line. Files without a final line break cause this
-    /// when they are joined.
+    /// Each must start at the beginning of a line, so concatenating files that lack a trailing
+    /// newline causes this.
     #[error(
         "only {read} of {begun} certificates in {what} can be read; each must start at the beginning \
                  of a line"
     )]
     Unread {
-        /// The source of the text, as in [`NotPem`](Self::NotPem).
+        /// Which input failed, as in [`NotPem`](Self::NotPem).
         what: String,
         /// The number of certificates in the text.
         begun: usize,
@@ -56,36 +55,36 @@ pub enum TlsError {
         "the private key in {what} is encrypted; provide it without a passphrase, as `openssl pkey -in FILE` prints it"
     )]
     EncryptedKey {
-        /// The source of the text, as in [`NotPem`](Self::NotPem).
+        /// Which input failed, as in [`NotPem`](Self::NotPem).
         what: String,
     },
     /// A CA certificate is malformed, so it cannot be trusted.
     #[error("a CA certificate in {what} is unusable: {why}", why = describe(source))]
     Ca {
-        /// The source of the text, as in [`NotPem`](Self::NotPem).
+        /// Which input failed, as in [`NotPem`](Self::NotPem).
         what: String,
-        /// The error of rustls.
+        /// The underlying rustls error.
         source: rustls::Error,
     },
-    /// The certificate and the key do not belong together, or are malformed.
+    /// The certificate and key don't match, or are malformed.
     #[error("{what} are unusable: {why}", why = describe(source))]
     Certificate {
         /// `"the certificate and the key"`, or the paths of the files.
         what: String,
-        /// The error of rustls.
+        /// The underlying rustls error.
         source: rustls::Error,
     },
     /// The CAs cannot be used to verify peers.
     #[error("the CAs cannot verify peers: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
-    /// Names are bound to certificates, and this node's certificate has no name.
+    /// Name binding is on, but this node's certificate lacks a DNS name.
     #[error(
         "names are bound to certificates, but this node's certificate has no DNS name; its first \
                  subject alternative name must be the node's name"
     )]
     NoName,
-    /// Names are bound to certificates, and the new certificate has another name than the current
-    /// one. A running node keeps its name.
+    /// Name binding is on, and the new certificate has a different name. A running node can't be
+    /// renamed.
     #[error(
         "the new certificate is for {found:?}, but this node is named {bound:?}; only a certificate's first DNS name counts"
     )]
@@ -95,13 +94,12 @@ pub enum TlsError {
         /// The name in the current certificate.
         bound: EcoString,
     },
-    /// The cryptography provider lacks the cipher suite for the start of QUIC connections: TLS 1.3
-    /// with AES-128-GCM.
+    /// The crypto provider lacks QUIC's initial cipher suite, TLS 1.3 with AES-128-GCM.
     #[cfg(feature = "quic")]
     #[error("QUIC needs TLS 1.3 with AES-128-GCM: {0}")]
     NotForQuic(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
-    /// The new certificate, or one that issued it, has expired, so no peer would accept it. Or all
-    /// CAs have expired, so this node would accept no peer.
+    /// Either the new certificate or one of its issuers has expired, so every peer would reject it,
+    /// or all CAs have expired, so this node would reject every peer.
     #[error("{what} has expired")]
     Expired {
         /// `"the certificate"`, `"the issuer of the certificate"` or `"the CA"`, or the same with
@@ -115,15 +113,15 @@ pub enum TlsError {
     #[cfg(feature = "dev-certs")]
     #[error("could not create a certificate: {0}")]
     Make(#[from] rcgen::Error),
-    /// A certificate, key or revocation list has a form that no node supports.
+    /// A certificate, key or revocation list is in an unsupported form.
     #[error("{what} cannot be used: {why}")]
     Unsupported {
-        /// The source of the input, as in [`NotPem`](Self::NotPem).
+        /// Which input failed, as in [`NotPem`](Self::NotPem).
         what: String,
         /// The cause and the fix.
         why: &'static str,
     },
-    /// None of the CAs has issued this node's certificate.
+    /// This node's certificate wasn't issued by any trusted CA.
     #[error(
         "peers reject {what}: its issuer is not in {ca}; add the CA there, or the intermediate CA to the certificate"
     )]
@@ -138,7 +136,7 @@ pub enum TlsError {
     NotValidYet {
         /// The source of the certificate.
         what: String,
-        /// The start of its validity.
+        /// When it becomes valid.
         from: std::time::SystemTime,
     },
     /// Peers reject this node's certificate for another reason.
@@ -149,8 +147,8 @@ pub enum TlsError {
         /// The reason.
         why: &'static str,
     },
-    /// Watched files replace the certificate and the CA in one step. An explicit reload forces the
-    /// change.
+    /// The watched files replace both the certificate and the CA at once. Reload explicitly to
+    /// force the change.
     #[error(
         "the files replace the CA without an overlap, which would cut off {}; trust both CAs first, or force the \
          change with an explicit reload (`tls reload`)",

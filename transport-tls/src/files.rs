@@ -1,4 +1,4 @@
-//! The certificate files of a node.
+//! Locates and loads a node's certificate files.
 
 use std::fs;
 use std::io::ErrorKind::NotFound;
@@ -11,8 +11,8 @@ use crate::{TlsConfig, TlsError};
 /// it is missing.
 pub(crate) type Versions = Vec<Option<(PathBuf, SystemTime, u64)>>;
 
-/// The certificate files of a node. [`Reloader::watch`](crate::Reloader::watch) follows their
-/// changes.
+/// The paths to a node's certificate files, which [`Reloader::watch`](crate::Reloader::watch) can
+/// watch for changes.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     /// The certificate, the key, the CAs, and optionally the revocation lists.
@@ -25,7 +25,7 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Names the files. [`TlsConfig::from_pem_files`] describes their content.
+    /// Uses the given paths. See [`TlsConfig::from_pem_files`] for what each file holds.
     pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
         let files = Self {
             paths: vec![cert.into(), key.into(), ca.into()],
@@ -36,26 +36,26 @@ impl TlsFiles {
         Self { at_start: files.versions(), ..files }
     }
 
-    /// Names the files of a directory, as in a Kubernetes secret: `tls.crt`, `tls.key` and
-    /// `ca.crt`.
+    /// Uses `tls.crt`, `tls.key` and `ca.crt` in `dir`, the layout of a Kubernetes secret.
     ///
-    /// The revocation lists in `ca.crl` apply while that file exists, unless
-    /// [`with_crl`](Self::with_crl) names another.
+    /// Revocation lists are read from `ca.crl` whenever it exists, unless
+    /// [`with_crl`](Self::with_crl) sets another path.
     pub fn in_dir(dir: impl AsRef<Path>) -> Self {
         let file = |name| dir.as_ref().join(name);
         Self::new(file("tls.crt"), file("tls.key"), file("ca.crt")).with_crl_of_dir(dir)
     }
 
-    /// Uses the revocation lists of a directory, as [`in_dir`](Self::in_dir) does.
+    /// Reads revocation lists from `dir`, like [`in_dir`](Self::in_dir).
     #[doc(hidden)]
     #[must_use]
     pub fn with_crl_of_dir(self, dir: impl AsRef<Path>) -> Self {
         Self { is_crl_optional: true, ..self.with_crl(dir.as_ref().join("ca.crl")) }
     }
 
-    /// Names a file with revocation lists of the CAs: one in DER, or any number in PEM.
+    /// Sets the file that holds the CAs' revocation lists: one in DER, or any number in PEM.
     ///
-    /// A CA without a list has revoked nothing. A list stays in force after its `nextUpdate`.
+    /// A CA without a list is assumed to have revoked nothing. Lists stay in force past their
+    /// `nextUpdate`.
     ///
     /// A list applies to the key that signed it, so two CAs can share a subject. A list signed by
     /// an unknown CA causes a warning on each load, and affects only peers that present that CA as
@@ -67,7 +67,7 @@ impl TlsFiles {
         Self { at_start: self.versions(), is_crl_optional: false, ..self }
     }
 
-    /// Sets [`TlsConfig::bind_names`] for each load. Default off.
+    /// Applies [`TlsConfig::bind_names`] on every load. Off by default.
     #[must_use]
     pub fn bind_names(self, on: bool) -> Self {
         Self { binds_names: on, ..self }
@@ -82,7 +82,7 @@ impl TlsFiles {
     /// Reads the files.
     ///
     /// # Errors
-    /// The same as for [`TlsConfig::from_pem_files`] and [`TlsConfig::bind_names`].
+    /// Fails like [`TlsConfig::from_pem_files`] and [`TlsConfig::bind_names`].
     pub fn load(&self) -> Result<TlsConfig, TlsError> {
         let mut files: Vec<_> = self.paths.iter().map(|path| read(path)).collect();
         let has_no_crl = match files.get(3) {

@@ -78,7 +78,7 @@ pub(crate) fn private_key(
     }
 }
 
-/// Returns the revocation lists beside the certificates of a CA file.
+/// Returns any revocation lists bundled in a CA file.
 pub(crate) fn bundled_revocation_lists(
     input @ (what, _): Input<'_>,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
@@ -120,8 +120,7 @@ fn not_pem(what: &str, error: &pem::Error) -> TlsError {
 
 #[cfg(test)]
 mod tests {
-    //! The forms in which people have certificates. `testdata/make` has created the files with
-    //! OpenSSL.
+    //! Certificate formats found in practice, generated with OpenSSL by `testdata/make`.
 
     use crate::{TlsConfig, TlsError};
 

@@ -1,9 +1,9 @@
-//! Exposes the parser of certificates to the fuzz target `x509`. This is not a stable API.
+//! Exposes the certificate parser to the `x509` fuzz target. Not a stable API.
 
 use crate::roots::Validity;
 use crate::x509::{Certificate, Signed};
 
-/// The fields of a certificate that decide on its revocation and its expiry.
+/// The certificate fields that determine revocation and expiry.
 ///
 /// The slices are the contents of DER elements, without their tags and lengths.
 #[derive(PartialEq, Eq, Debug)]
@@ -16,9 +16,9 @@ pub struct Fields<'a> {
     pub subject: &'a [u8],
     /// The algorithm and the bits of the public key.
     pub key: &'a [u8],
-    /// The start of the validity, in seconds since 1970.
+    /// The start of the validity period, in seconds since 1970.
     pub not_before: i64,
-    /// The end of the validity, in seconds since 1970.
+    /// The end of the validity period, in seconds since 1970.
     pub not_after: i64,
 }
 

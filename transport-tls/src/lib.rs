@@ -1,11 +1,11 @@
-//! Certificates for the transports of memberlist.
+//! TLS certificates for memberlist transports.
 //!
-//! [`TlsConfig`] has the certificate of a node and the CAs of its cluster. The transports over QUIC
-//! and over TCP use it for mutual TLS 1.3. Its methods for connections are meant for transports,
-//! also for those outside this project.
+//! [`TlsConfig`] holds a node's certificate and its cluster's CAs, which the QUIC and TCP
+//! transports use for mutual TLS 1.3. Its connection-level methods are meant for transports,
+//! including third-party ones.
 //!
-//! The cryptography is the provider of rustls that the process has installed. Without one, it comes
-//! from the cargo feature `aws-lc-rs`, or else from the default feature `ring`.
+//! Cryptography comes from the process-wide rustls provider, if one is installed. Otherwise the
+//! crate uses `aws-lc-rs` if that feature is enabled, or else the default `ring` feature.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(missing_debug_implementations)]

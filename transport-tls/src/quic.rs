@@ -1,4 +1,4 @@
-//! The form of the certificates that QUIC needs.
+//! Adapts the TLS config for QUIC.
 
 use std::sync::Arc;
 
@@ -7,19 +7,18 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use crate::{TlsConfig, TlsError};
 
 impl TlsConfig {
-    /// Returns the configuration for QUIC connections that peers open.
+    /// Returns the config for inbound QUIC connections.
     ///
     /// # Errors
-    /// Returns [`TlsError::NotForQuic`] if the cipher suite for the start of connections is
-    /// missing.
+    /// Returns [`TlsError::NotForQuic`] if QUIC's initial cipher suite is missing.
     pub fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
         Ok(QuicServerConfig::try_from(Arc::clone(self.server()))?)
     }
 
-    /// Returns the configuration for QUIC connections that this node opens.
+    /// Returns the config for outbound QUIC connections.
     ///
     /// # Errors
-    /// The same as for [`quic_server`](Self::quic_server).
+    /// Fails like [`quic_server`](Self::quic_server).
     pub fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
         Ok(QuicClientConfig::try_from(Arc::clone(self.client()))?)
     }

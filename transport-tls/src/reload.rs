@@ -3,8 +3,8 @@
 //! TCP and QUIC share the [`Reloader`], which checks, schedules and watches new certificates. A
 //! transport only installs them.
 //!
-//! A transport gets only certificates that its peers can accept. After any error, it keeps the
-//! current ones.
+//! A transport is only given certificates that its peers can accept, and keeps its current ones
+//! after any error.
 
 use std::collections::VecDeque;
 use std::io;
@@ -34,7 +34,8 @@ pub trait TlsUser: Send + Sync {
     /// Returns the certificates in use.
     fn tls(&self) -> Option<TlsConfig>;
 
-    /// Uses checked certificates from now on. The call runs within the transport's runtime.
+    /// Switches to certificates that have already been checked. Called within the transport's
+    /// runtime.
     ///
     /// # Errors
     /// Fails if the transport cannot use them.
@@ -47,7 +48,7 @@ pub trait TlsUser: Send + Sync {
 /// When reloaded certificates take effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reload {
-    /// They are in use.
+    /// They took effect immediately.
     Now,
     /// They become valid at this time, and take effect then unless another reload succeeds first.
     At(SystemTime),
@@ -62,8 +63,9 @@ enum Cause {
     Watch,
 }
 
-/// Replaces the certificates of one transport. Clones share their state, and do not keep the
-/// transport open.
+/// A handle for replacing a transport's certificates.
+///
+/// Clones share state, and don't keep the transport open.
 #[derive(Clone, Debug)]
 pub struct Reloader(Arc<Inner>);
 
@@ -97,7 +99,8 @@ struct Check {
 }
 
 impl Reloader {
-    /// Creates the reloader of a transport. Applications get it from their transport.
+    /// Creates a reloader for a transport. Applications should get theirs from the transport
+    /// instead.
     pub fn new(transport: Weak<dyn TlsUser>, runtime: Handle) -> Self {
         let loaded = tokio::sync::Mutex::default();
         Self(Arc::new(Inner {
@@ -113,12 +116,13 @@ impl Reloader {
         self.0.transport.upgrade()?.tls()
     }
 
-    /// Replaces the certificates. A transport without TLS ignores the call. Any thread may call
-    /// this.
+    /// Replaces the certificates.
+    ///
+    /// Can be called from any thread, and does nothing on a transport without TLS.
     ///
     /// # Errors
-    /// Fails if the new certificate does not pass [`TlsConfig::check`], or has another name while
-    /// names are bound.
+    /// Fails if the new certificate doesn't pass [`TlsConfig::check`], or changes the name while
+    /// name binding is on.
     pub fn reload(&self, tls: TlsConfig) -> Result<Reload, TlsError> {
         self.record(self.replace(tls, &mut lock(&self.0.reloads)))
     }
@@ -126,21 +130,21 @@ impl Reloader {
     /// Reads the files, and [reloads](Self::reload) them.
     ///
     /// # Errors
-    /// Also fails if a file is unusable.
+    /// Fails if a file is unusable or the reload is rejected.
     pub async fn reload_files(&self, files: &TlsFiles) -> Result<Reload, TlsError> {
         self.load(files, Cause::Explicit).await
     }
 
     /// Reloads the files whenever they change, until the transport is dropped. Call this once.
     ///
-    /// A change counts when the files have been stable for a second. Errors go to the log and the
-    /// metrics. Files that cannot be read are retried every second. Files that would
-    /// [cut off all peers](TlsError::WouldCutOff) wait until no peer is connected.
+    /// A change is picked up once the files have been stable for a second. Errors are reported in
+    /// the log and metrics, and unreadable files are retried every second. A change that would [cut
+    /// off all peers](TlsError::WouldCutOff) is deferred until none is connected.
     pub fn watch(&self, files: TlsFiles) {
         self.watch_with(files, drop);
     }
 
-    /// Works like [`watch`](Self::watch), and passes the result of each change to `report`.
+    /// Like [`watch`](Self::watch), but also passes the result of each change to `report`.
     pub fn watch_with(
         &self,
         files: TlsFiles,
@@ -195,8 +199,8 @@ impl Reloader {
         let mut loaded = self.0.loaded.lock().await;
         let (versions, tls) = self.read(files, |files| (files.versions(), files.load())).await?;
 
-        // A new owner or mode does not change a version. So unread files get versions that differ
-        // from all others.
+        // Fixing a file's owner or mode doesn't change its version, so give unreadable files
+        // versions that never match.
         let is_unread = matches!(tls, Err(TlsError::Read { .. }));
         *loaded = Some(if is_unread { Versions::new() } else { versions });
 
@@ -274,7 +278,7 @@ impl Reloader {
         result
     }
 
-    /// Stores the error of a connection for [`status`](Self::status), if it comes from [`alerts`].
+    /// Records a connection error for [`status`](Self::status), if it comes from [`alerts`].
     pub fn note_failure(&self, peer: IpAddr, text: &str) {
         if alerts::is_rejection(text) {
             let rejections = &mut lock(&self.0.state).rejections;

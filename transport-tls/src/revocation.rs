@@ -1,7 +1,7 @@
-//! Revocation lists. A list applies to the certificates of the key that has signed it.
+//! Checks revocation lists, covering cases that webpki doesn't.
 //!
-//! webpki selects one list by the name of its issuer, which fails if two CAs share a name. It also
-//! checks no trust anchor.
+//! webpki picks one list by issuer name, which breaks if two CAs share a name, and it never checks
+//! trust anchors. Here, a list applies to certificates issued by the key that signed it.
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::{CertRevocationList, OwnedCertRevocationList, VerifiedPath};

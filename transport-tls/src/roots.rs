@@ -1,6 +1,6 @@
-//! The trusted CAs, each for as long as its own certificate is valid.
+//! Trusts each CA only while its own certificate is valid.
 //!
-//! webpki checks the dates of all certificates in a chain except those of the trust anchor.
+//! This is needed because webpki doesn't check a trust anchor's validity dates.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! The verification of peers by the cluster's CAs, and the name in a certificate.
+//! Verifies peers against the cluster's CAs, and extracts a certificate's name.
 
 use std::sync::Arc;
 

@@ -56,7 +56,7 @@ impl<'a> Signed<'a> {
             if contents(&mut extension)? != id {
                 return None;
             }
-            // The optional flag `critical` stands between the identifier and the value.
+            // The optional `critical` flag comes between the identifier and the value.
             contents(&mut elements(extension).last()?.1)
         })
     }

@@ -4,8 +4,8 @@ use std::net::{SocketAddr, SocketAddrV6};
 
 /// Returns the canonical form of an address.
 ///
-/// An IPv4-mapped IPv6 address becomes the IPv4 address. The IPv6 flow label is cleared. The scope
-/// of a link-local address stays, since the address cannot be reached without it.
+/// Converts IPv4-mapped IPv6 addresses to IPv4, and clears the IPv6 flow label. The scope ID is
+/// kept, because a link-local address is unreachable without it.
 ///
 /// A dual-stack socket reports IPv4 peers in mapped form. Without this function, such a peer would
 /// have two addresses and count as two peers.

@@ -1,8 +1,8 @@
-//! Exponential backoff after errors that the system or a peer could repeat without end.
+//! Exponential backoff for errors that the OS or a peer could repeat indefinitely.
 
 use std::time::Duration;
 
-/// The delays between failed attempts. The default is that of Go: 5 ms at first, doubled up to 1 s.
+/// The delays between retries. By default they double from 5 ms up to 1 s, as in Go.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     first: Duration,
@@ -33,7 +33,7 @@ impl Backoff {
         std::mem::replace(&mut self.next, doubled)
     }
 
-    /// Starts again with the shortest delay, after a success.
+    /// Resets to the shortest delay after a success.
     pub fn reset(&mut self) {
         self.next = self.first;
     }

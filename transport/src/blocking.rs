@@ -1,7 +1,7 @@
-//! Runs blocking calls so that they delay no task, even if threads are scarce.
+//! Runs blocking calls without stalling async tasks, even when threads are scarce.
 //!
-//! The library and the agent use [`run`] instead of tokio's `spawn_blocking`. That function waits
-//! while the application keeps tokio's threads busy, and panics if the system refuses a thread.
+//! tokio's `spawn_blocking` waits while the application keeps the blocking pool busy, and panics if
+//! the OS can't spawn a thread, so the library and the agent use [`run`] instead.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,9 +24,9 @@ const THREAD_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// calls avoid the queue, so that abandoned places do not add up.
 static ABANDONED_PLACE: Mutex<Weak<()>> = Mutex::new(Weak::new());
 
-/// Returns whether the runtime's clock stands still while the real one advances.
+/// Returns whether the runtime's clock is paused.
 ///
-/// tokio has no function for this question.
+/// tokio doesn't expose this, so we compare its clock with the real one.
 pub fn is_clock_paused() -> bool {
     if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread {
         return false;
@@ -39,10 +39,10 @@ pub fn is_clock_paused() -> bool {
     tokio::time::Instant::now() == before
 }
 
-/// Runs a call on one of tokio's threads, or on its own if none of those is available.
+/// Runs `call` on tokio's blocking pool, or on a dedicated thread if the pool is unavailable.
 ///
-/// The call waits while the system refuses new threads. Returns `None` if the call panics or the
-/// runtime shuts down.
+/// Waits if the OS can't spawn a thread. Returns `None` if the call panics or the runtime shuts
+/// down.
 pub async fn run<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> Option<R> {
     let (sender, mut result) = oneshot::channel();
     // An error means that the caller has stopped waiting.

@@ -7,15 +7,14 @@ use std::time::SystemTime;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct CertificateStatus {
-    /// When this node's certificate expires, if the transport has its dates.
+    /// When this node's certificate expires, if known.
     pub expires_at: Option<SystemTime>,
-    /// When the first of its issuers expires.
+    /// The earliest expiry among its issuers.
     pub ca_expires_at: Option<SystemTime>,
     /// Why peers with the same CAs reject this node's certificate.
     pub problem: Option<String>,
     /// Why the last reload failed. A successful reload clears the error.
     pub reload_error: Option<String>,
-    /// Peers whose handshakes have recently failed because of a certificate, with the reasons. The
-    /// latest is last.
+    /// Peers whose handshakes recently failed with a certificate error, and why, oldest first.
     pub rejections: Vec<(IpAddr, String)>,
 }

@@ -2,23 +2,23 @@
 
 use std::net::SocketAddr;
 
-/// The keys of a node, as [`Transport::set_cluster_keys`](crate::Transport::set_cluster_keys)
-/// receives them.
+/// The node's keys, as passed to
+/// [`Transport::set_cluster_keys`](crate::Transport::set_cluster_keys).
 pub trait ClusterKeys: Send + Sync {
-    /// Returns one secret for each key that the node has now, the primary key's first.
+    /// Returns a secret derived from each of the node's current keys, primary first.
     ///
-    /// Nodes with a common key have a common secret. A secret reveals nothing about its key. The
-    /// list changes during a rotation, and is empty after the node has ended.
+    /// Nodes that share a key derive the same secret, which reveals nothing about the key. The list
+    /// changes during key rotation, and is empty once the node has stopped.
     fn secrets(&self) -> Vec<[u8; 32]>;
 
-    /// Returns the secret that the node most likely has after a restart too.
+    /// Returns the secret that is most likely to survive a restart.
     ///
-    /// That is the secret of its join key, or by default that of its primary key.
+    /// This comes from the node's join key or, by default, its primary key.
     fn lasting_secret(&self) -> Option<[u8; 32]> {
         self.secrets().first().copied()
     }
 
-    /// Reports that a peer has proved none of the keys, for the node's health and metrics.
+    /// Records in the node's health and metrics that a peer failed to authenticate with any key.
     ///
     /// `dialled` is `true` if this node opened the connection.
     fn report_mismatch(&self, peer: SocketAddr, dialled: bool);

@@ -1,9 +1,9 @@
 //! Keeps unused connections from taking the file descriptors that the process needs.
 //!
-//! The limit of descriptors belongs to the process, so all its nodes share the state of this
-//! module. A stream that stays open only to save a later handshake needs a [`Spare`]. Spares take
-//! at most a quarter of the limit. When the process still runs out of descriptors, [`reclaim`] asks
-//! their owners to close the streams.
+//! A stream that stays open only to save a later handshake must hold a [`Spare`], and spares are
+//! capped at a quarter of the descriptor limit. If the process still runs out, [`reclaim`] asks
+//! their owners to close them. The limit is per process, so all its nodes share this module's
+//! state.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// The time in which a task closes its connection after it was asked to.
+/// How long a task is given to close its connection when asked.
 pub const CLOSE_TIME: Duration = Duration::from_millis(1);
 /// How long a dial waits for spares. A stream that carries a message is closed only after its
 /// answer.
@@ -23,8 +23,7 @@ const SPARE_DIVISOR: usize = 4;
 static SPARES: AtomicUsize = AtomicUsize::new(0);
 static SHORTAGE: Notify = Notify::const_new();
 
-/// Returns the number of file descriptors that this process may open, or `usize::MAX` without a
-/// limit.
+/// Returns this process's file descriptor limit, or `usize::MAX` if there is none.
 pub fn limit() -> usize {
     #[cfg(unix)]
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
@@ -33,7 +32,7 @@ pub fn limit() -> usize {
     usize::MAX
 }
 
-/// Returns whether an error means that the process or the system has no free file descriptor.
+/// Returns whether `error` means that the process or system is out of file descriptors.
 pub fn is_exhausted(error: &io::Error) -> bool {
     #[cfg(unix)]
     let codes = [libc::EMFILE, libc::ENFILE];
@@ -43,12 +42,12 @@ pub fn is_exhausted(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// The right to keep one unused stream open. Its owner closes the stream at the next [`shortage`].
+/// A permit to keep one unused stream open until the next [`shortage`].
 #[derive(Debug)]
 pub struct Spare(());
 
 impl Spare {
-    /// Returns a spare, unless the process has as many as its limit of descriptors allows.
+    /// Acquires a spare, or returns `None` if the process has used up its quota.
     pub fn take() -> Option<Self> {
         let max = limit() / SPARE_DIVISOR;
         let increment = |spares| (spares < max).then_some(spares + 1);
@@ -67,9 +66,9 @@ pub async fn shortage() {
     SHORTAGE.notified().await;
 }
 
-/// Closes the unused streams of the process if the error shows that no descriptor is free.
+/// Closes the process's unused streams if `error` means that it is out of file descriptors.
 ///
-/// Returns whether there are such streams. The failed call may then succeed after [`CLOSE_TIME`].
+/// Returns whether there were any to close, in which case a retry after [`CLOSE_TIME`] may succeed.
 pub fn reclaim(error: &io::Error) -> bool {
     let can_help = is_exhausted(error) && SPARES.load(Ordering::Relaxed) > 0;
     if can_help {
@@ -78,10 +77,10 @@ pub fn reclaim(error: &io::Error) -> bool {
     can_help
 }
 
-/// Runs a call that opens a descriptor, and repeats it while [`reclaim`] may free one.
+/// Runs a call that opens a descriptor, retrying as long as [`reclaim`] might free one.
 ///
 /// # Errors
-/// Returns the error of the last call.
+/// Returns the error from the last attempt.
 pub async fn with_reclaim<T, F>(mut open: impl FnMut() -> F) -> io::Result<T>
 where
     F: Future<Output = io::Result<T>>,

@@ -1,10 +1,10 @@
-//! Errors of a [`Transport`](crate::Transport), one type for each operation.
+//! [`Transport`](crate::Transport) errors, with one type per operation.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The reason why a packet was not sent.
+/// An error sending a packet.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
@@ -26,7 +26,7 @@ pub enum SendError {
     Io {
         /// The destination.
         to: SocketAddr,
-        /// The error of the operating system or the connection.
+        /// The underlying OS or connection error.
         source: io::Error,
     },
     /// The transport was closed.
@@ -34,37 +34,36 @@ pub enum SendError {
     Closed,
 }
 
-/// The reason why no packet or stream was received.
+/// An error receiving a packet or accepting a stream.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecvError {
     /// The transport was closed. Every later call returns the same error.
     #[error("the transport is closed")]
     Closed,
-    /// A temporary error, for example no free file descriptor for a new stream. The caller may try
-    /// again.
+    /// A temporary error, such as running out of file descriptors. The call can be retried.
     #[error("receive failed: {0}")]
     Io(#[from] io::Error),
 }
 
-/// The reason why a stream was not opened.
+/// An error opening a stream.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The peer did not answer within the timeout.
+    /// The peer didn't respond within the timeout.
     #[error("no stream to {to} within {timeout:?}")]
     Timeout {
-        /// The address of the peer.
+        /// The peer's address.
         to: SocketAddr,
-        /// The timeout of the call.
+        /// The timeout that expired.
         timeout: Duration,
     },
     /// The peer or the operating system refused the stream.
     #[error("could not open a stream to {to}: {source}")]
     Io {
-        /// The address of the peer.
+        /// The peer's address.
         to: SocketAddr,
-        /// The error of the operating system or the connection.
+        /// The underlying OS or connection error.
         source: io::Error,
     },
     /// The transport was closed.
@@ -72,18 +71,16 @@ pub enum OpenError {
     Closed,
 }
 
-/// The cause of an [`io::Error`] if a process runs at the peer's address, and one side has rejected
-/// the other's handshake.
+/// An [`io::Error`] cause meaning that the peer is running, but one side rejected the handshake.
 ///
-/// A transport wraps its reason in this type, both in [`OpenError::Io`] and in the errors of a
-/// stream. The node then reports that the peer has rejected it, and not that the peer is
-/// unreachable.
+/// Transports wrap the reason in this type, both in [`OpenError::Io`] and in stream errors, so that
+/// the node reports a rejection rather than an unreachable peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct HandshakeRejection(pub String);
 
 impl HandshakeRejection {
-    /// Returns whether an error was made of this type, as by [`io::Error::new`].
+    /// Returns whether `error` wraps this type, as created by [`io::Error::new`].
     pub fn is_cause_of(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|cause| cause.is::<Self>())
     }

@@ -1,4 +1,4 @@
-//! Limits for the inbound handshakes of transports over connections.
+//! Limits concurrent inbound handshakes for connection-based transports.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
@@ -36,7 +36,7 @@ impl Handshakes {
     }
 }
 
-/// The place of one handshake among the limited number.
+/// A permit for one inbound handshake.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct HandshakeSlot {
@@ -47,10 +47,10 @@ pub struct HandshakeSlot {
 }
 
 impl HandshakeSlot {
-    /// Takes a place. Returns `None` if this source has too many.
+    /// Acquires a slot, or returns `None` if this source is at its limit.
     ///
-    /// If there are too many in total, the oldest handshake is dropped. A regular handshake ends
-    /// after a few round trips, so the oldest ones are likely to belong to an attacker.
+    /// At the overall limit, this evicts the oldest handshake. Legitimate handshakes finish in a
+    /// few round trips, so the oldest is the most likely to be an attacker's.
     pub fn take(
         handshakes: &Arc<Mutex<Handshakes>>,
         ip: IpAddr,
@@ -80,7 +80,7 @@ impl HandshakeSlot {
         Some(Self { handshakes: Arc::clone(handshakes), id, dropped })
     }
 
-    /// Waits until a newer handshake takes this place.
+    /// Waits until a newer handshake evicts this one.
     pub async fn dropped(&self) {
         self.dropped.notified().await;
     }

@@ -1,4 +1,4 @@
-//! Tells socket errors that concern one peer from those that concern this node.
+//! Distinguishes socket errors that affect one peer from those that affect this node.
 
 use std::io;
 
@@ -20,11 +20,11 @@ const UNNAMED: &[i32] = {
     &[WSAEMSGSIZE, WSAENETRESET]
 };
 
-/// Returns whether an error of `accept` or `recv_from` concerns one peer, and not the socket.
+/// Returns whether an `accept` or `recv_from` error affects just one peer rather than the socket.
 ///
-/// Systems report by these calls that a connection ended before it was accepted, or that an earlier
-/// packet did not arrive. The caller repeats the call at once. After any other error, such as
-/// exhausted file descriptors, it waits first.
+/// These calls also report connections that closed before being accepted, and earlier packets that
+/// didn't arrive. Retry immediately after such an error, but back off after any other, such as
+/// running out of file descriptors.
 pub fn concerns_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     let named = matches!(
@@ -40,10 +40,10 @@ pub fn concerns_one_peer(error: &io::Error) -> bool {
     named || error.raw_os_error().is_some_and(|code| UNNAMED.contains(&code))
 }
 
-/// Works like [`concerns_one_peer`] for the UDP sockets of the transports.
+/// Like [`concerns_one_peer`], but for UDP sockets.
 ///
-/// Each failed `accept` consumes a connection. But a receive can fail for good, and must then not
-/// be repeated at once.
+/// A failed `accept` consumes a connection, whereas a receive can fail permanently, in which case
+/// an immediate retry would spin.
 pub fn concerns_one_packet(error: &io::Error) -> bool {
     #[cfg(unix)]
     if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOPROTOOPT)) {
@@ -52,10 +52,10 @@ pub fn concerns_one_packet(error: &io::Error) -> bool {
     error.kind() != io::ErrorKind::NetworkDown && concerns_one_peer(error)
 }
 
-/// Returns whether an error of `send_to` means that the queue of the network interface is full.
+/// Returns whether a `send_to` error means that the network interface's queue is full.
 ///
 /// macOS and the BSDs report this, while Linux drops the packet silently. The packet is lost, but
-/// the peer has no part in the error.
+/// the peer isn't to blame.
 pub fn is_send_queue_full(error: &io::Error) -> bool {
     #[cfg(unix)]
     let code = libc::ENOBUFS;

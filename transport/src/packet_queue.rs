@@ -1,4 +1,4 @@
-//! The queue of received packets, for transports over connections.
+//! The packet receive queue for connection-based transports.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,20 +11,20 @@ use bytes::Bytes;
 use crate::lock::lock;
 use crate::{Counter, RecvError, Source};
 
-/// The size in bytes of the largest packet that is received, as a datagram or on a stream.
+/// The largest packet that can be received, as a datagram or on a stream, in bytes.
 pub const MAX_PACKET_BYTES: usize = 65_507;
 
 /// The average memory for each packet in the queue. It is more than a datagram on any usual path.
 /// Packets on streams can be larger.
 const BYTES_PER_PACKET: usize = 2048;
 
-/// The part of a queue that one connection uses. It is changed only under the queue's lock.
+/// One connection's share of the queue. Only modified under the queue's lock.
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct Share(Arc<UsedSpace>);
 
 impl Share {
-    /// Returns whether a packet of this connection was [confirmed](PacketQueue::confirm).
+    /// Returns whether any packet from this connection has been [confirmed](PacketQueue::confirm).
     pub fn is_confirmed(&self) -> bool {
         self.0.is_confirmed.load(Ordering::Relaxed)
     }
@@ -44,8 +44,9 @@ struct Received {
     share: Share,
 }
 
-/// The received packets of all connections, in the order of arrival. One connection can fill a
-/// quarter at most, so a flood from one peer leaves room for the others.
+/// Packets received on all connections, in arrival order.
+///
+/// Each connection can fill at most a quarter of the queue, so one peer can't crowd out the others.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct PacketQueue {
@@ -144,8 +145,8 @@ impl PacketQueue {
         }
     }
 
-    /// Marks the connection of the packet that was removed last, if the packet has this source.
-    /// Returns whether this is the first confirmed packet of the connection.
+    /// Confirms the connection that carried the last dequeued packet, if it came from `source`.
+    /// Returns whether the connection is newly confirmed.
     pub fn confirm(&self, source: &Source) -> bool {
         let state = lock(&self.state);
         let Some((addr, share)) = &state.last else { return false };
@@ -157,7 +158,7 @@ impl PacketQueue {
         !was_confirmed
     }
 
-    /// Drops all packets, and ends the waiting call.
+    /// Drops all packets and wakes the pending receiver.
     pub fn close(&self) {
         let mut state = lock(&self.state);
         state.closed = true;

@@ -1,4 +1,4 @@
-//! Limits the rate of log lines that peers or the system could cause without end.
+//! Keeps peers or the OS from flooding the log.
 
 use std::num::NonZeroU64;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use crate::lock;
 /// The interval of a rate limit.
 const SPACING: Duration = Duration::from_secs(10);
 
-/// Allows a number of log lines in 10 s, by default one, and counts the suppressed ones.
+/// Allows a fixed number of log lines every 10 s (one by default), and counts the rest.
 #[derive(Debug, Default)]
 pub struct RateLimit {
     /// The number of lines beyond the first one.
@@ -32,9 +32,9 @@ impl RateLimit {
         Self { further: most.saturating_sub(1), ..Self::default() }
     }
 
-    /// Returns the number of suppressed lines since the last one, or `None` if this line must be
-    /// suppressed. Log lines omit a number that is `None`, so that they mention no suppressed lines
-    /// if there are none.
+    /// Returns `None` if this line must be suppressed, or else how many were since the last one.
+    ///
+    /// A count of zero is `Some(None)`, so that the log line omits the field.
     pub fn allow(&self) -> Option<Option<NonZeroU64>> {
         let mut interval = lock(&self.interval);
         if interval.since.is_none_or(|since| since.elapsed() >= SPACING) {

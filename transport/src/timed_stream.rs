@@ -14,19 +14,19 @@ use tokio::time::{Instant, Sleep, sleep_until};
 /// The timeouts of a [`TimedStream`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamTimeouts {
-    /// How long a read may wait for a byte. Errors call it `read_timeout`.
+    /// How long a read may wait for data. Reported as `read_timeout` in errors.
     pub read: Duration,
-    /// How long a write may wait for buffer space. Errors call it `write_timeout`.
+    /// How long a write may wait for buffer space. Reported as `write_timeout` in errors.
     pub write: Duration,
-    /// How long the stream may exist, if limited. Errors call it `stream_timeout`.
+    /// The stream's maximum lifetime, if any. Reported as `stream_timeout` in errors.
     pub total: Option<Duration>,
 }
 
 impl StreamTimeouts {
-    /// Warns of a [`total`](Self::total) below two minutes.
+    /// Logs a warning if [`total`](Self::total) is under two minutes.
     ///
-    /// A node adds requests to a stream for one minute, and the last of them needs time for its
-    /// answer.
+    /// A node sends requests on one stream for a minute, and the last still needs time for its
+    /// response.
     pub fn warn_if_too_short(total: Option<Duration>) {
         if let Some(stream_timeout) = total.filter(|total| *total < Duration::from_secs(120)) {
             tracing::warn!(target: "memberlist", ?stream_timeout,
@@ -36,12 +36,11 @@ impl StreamTimeouts {
     }
 }
 
-/// A stream whose reads and writes fail with [`io::ErrorKind::TimedOut`] when they wait too long,
-/// or when the stream exists for too long.
+/// A stream that fails with [`io::ErrorKind::TimedOut`] when a read or write stalls, or its
+/// lifetime expires.
 ///
-/// Transports return it, so that a peer that stalls does not hold resources forever. The time is
-/// checked only while the stream is read or written. A stream that is neither used nor dropped
-/// stays open.
+/// Transports use this to stop a stalled peer from holding resources forever. Timeouts are only
+/// checked during reads and writes, so an unused stream stays open until it is dropped.
 pub struct TimedStream<S> {
     // Declared before `_slot`, so that the connection closes before its slot becomes free.
     inner: S,
@@ -70,7 +69,7 @@ impl<S> TimedStream<S> {
         }
     }
 
-    /// Keeps this permit until the stream is dropped. The permit limits the number of streams.
+    /// Holds a stream-limit permit until the stream is dropped.
     #[must_use]
     pub fn holding(self, slot: OwnedSemaphorePermit) -> Self {
         Self { _slot: Some(slot), ..self }

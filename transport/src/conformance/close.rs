@@ -1,4 +1,4 @@
-//! Checks of closing.
+//! Conformance checks for closing a transport.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,8 +11,7 @@ use super::support::{
 };
 use crate::{OpenError, RecvError, SendError, Transport};
 
-/// Checks that `close` ends waiting calls, that every later call returns `Closed`, and that `close`
-/// can be called again.
+/// Checks that `close` wakes pending calls, makes later calls return `Closed`, and is idempotent.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

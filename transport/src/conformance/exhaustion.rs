@@ -1,4 +1,4 @@
-//! The check of a transport that has no free streams.
+//! Conformance check for a transport that runs out of streams.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -18,11 +18,11 @@ const MAX_STREAMS: usize = 80;
 /// A dial or first write that takes longer counts as waiting for a free stream.
 const WAITING_AFTER: Duration = Duration::from_millis(500);
 
-/// Checks that packets pass while no stream is free, and that new streams work after the open ones
-/// are dropped.
+/// Checks that packets still flow at the stream limit, and that dropping streams makes room for new
+/// ones.
 ///
-/// The check opens streams that the peer never answers, until a dial fails or waits. It stops at 80
-/// streams. If the transport has a higher limit, run the check with a lower one too.
+/// This opens up to 80 unanswered streams, until a dial fails or blocks. If your transport's limit
+/// is higher, also run the check with a lower one.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

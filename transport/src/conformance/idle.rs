@@ -1,4 +1,4 @@
-//! The rules for idle streams, which only some transports have.
+//! Conformance check for idle streams, which only some transports support.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -12,9 +12,10 @@ use crate::{OpenError, Transport};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// An idle stream carries bytes in both directions, and ends when the peer drops it. The check of a
-/// process succeeds until the transport is closed, and is then refused. Transports that do not show
-/// crashes pass.
+/// Checks that an idle stream carries data both ways, and ends when the peer drops it.
+///
+/// `check_process` must succeed until the peer closes, and be refused afterwards. Transports
+/// without crash detection always pass.
 pub async fn idle_streams_show_their_end<T: Transport>(
     make: impl AsyncFn(Option<SocketAddr>) -> T,
 ) {

@@ -25,13 +25,12 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// How long TCP data waits for the end of its connection, if trailing bytes are enabled.
 const END_WAIT: Duration = Duration::from_millis(20);
 
-/// A TCP proxy and UDP relay on one loopback port. In tests, it stands for a NAT, a load balancer
-/// or a sidecar.
+/// A TCP proxy and UDP relay on one loopback port, which simulates a NAT, load balancer or sidecar.
 ///
-/// A *flow* is one TCP connection, or the datagrams of one client address. Each flow reaches the
-/// target from a source socket of its own, and answers to this socket go back to the client.
+/// A *flow* is one TCP connection, or all datagrams from one client address. Each flow reaches the
+/// target from its own source socket, which relays replies to the client.
 ///
-/// As a sidecar does, the middlebox accepts a TCP connection first, and closes it if the target
+/// Like a sidecar, the middlebox accepts a TCP connection first, and closes it if the target
 /// refuses. Dropping the middlebox closes all its sockets.
 ///
 /// ```
@@ -75,11 +74,11 @@ struct Settings {
 }
 
 impl Middlebox {
-    /// Binds a free port of a loopback address, for TCP and UDP.
+    /// Binds a free TCP and UDP port on a loopback address.
     ///
-    /// The middlebox has no target yet, so that a node can be bound with [`addr`](Self::addr) as
-    /// its advertised address. Until [`forward_to`](Self::forward_to) is called, it closes
-    /// connections and drops datagrams.
+    /// The middlebox starts without a target, so you can first bind a node that advertises
+    /// [`addr`](Self::addr). It closes connections and drops datagrams until you call
+    /// [`forward_to`](Self::forward_to).
     ///
     /// # Errors
     /// Fails if `ip` is not a loopback address, or if the system refuses a socket.
@@ -105,15 +104,15 @@ impl Middlebox {
         self.addr
     }
 
-    /// Sets the target of all datagrams and of new TCP connections, an address of this machine.
+    /// Forwards all datagrams and new TCP connections to `target`, which must be a local address.
     pub fn forward_to(&self, target: SocketAddr) {
         lock(&self.shared.settings).target = Some(target);
     }
 
-    /// Stops forwarding on all existing flows, without a signal to either end.
+    /// Stops forwarding on all existing flows, without notifying either end.
     ///
-    /// Their sockets stay open until the middlebox is dropped. New TCP connections work. The next
-    /// datagram of a client starts a new flow, with another source port.
+    /// Their sockets stay open until the middlebox is dropped. New TCP connections still work, and
+    /// a client's next datagram starts a new flow from a different source port.
     pub fn silence_flows(&self) {
         self.shared.generation.fetch_add(1, Ordering::SeqCst);
     }
@@ -129,26 +128,25 @@ impl Middlebox {
         Ok(())
     }
 
-    /// Sets the time without data in either direction after which a TCP connection is closed.
-    /// Default `None`: no limit.
+    /// Sets how long a TCP connection may be idle in both directions before it is closed.
     ///
-    /// It applies to new connections. Silenced connections stay open.
+    /// Defaults to `None` (no limit). Only new connections are affected, and silenced ones stay
+    /// open.
     pub fn set_idle_timeout(&self, idle_timeout: Option<Duration>) {
         lock(&self.shared.settings).idle_timeout = idle_timeout;
     }
 
-    /// Sets the number of meaningless bytes to append, in both directions of all flows. Default 0.
+    /// Sets how many junk bytes to append to every flow, in both directions. Defaults to 0.
     ///
-    /// - On a TCP connection, they follow the last data in the same write. For this, all data waits
-    ///   up to 20 ms.
-    /// - Each datagram is sent twice: first with the bytes, then unchanged. So encrypted traffic
-    ///   still passes.
+    /// - On TCP, they are appended to the final write, which requires delaying all data by up to 20
+    ///   ms.
+    /// - Each datagram is sent with the junk and again without, so encrypted traffic still gets
+    ///   through.
     pub fn set_trailing_bytes(&self, len: usize) {
         lock(&self.shared.settings).trailing_bytes = len;
     }
 
-    /// Returns the number of TCP connections that the middlebox has accepted, also those that the
-    /// target refused.
+    /// Returns the number of TCP connections accepted, including those that the target refused.
     pub fn accepted_connections(&self) -> usize {
         self.shared.accepted_connections.load(Ordering::SeqCst)
     }

@@ -1,12 +1,12 @@
 //! A suite that checks an implementation against the [contract](crate::Transport#contract).
 //!
-//! [`check`] runs the checks for all transports. [`check_middleboxes`] runs further checks for
-//! transports over IP sockets. Each check is also public, to run it alone while it fails. A check
-//! panics with a message that says which rule was broken.
+//! [`check`] runs the checks that apply to every transport, and [`check_middleboxes`] adds those
+//! for IP sockets. A failing check panics with the rule that was broken. Each one is public, so you
+//! can run it alone while debugging.
 //!
-//! The caller passes a closure that creates transports. With `None`, the closure chooses a fresh
-//! address that the earlier transports can reach. Otherwise it binds the given address, which a
-//! closed transport had before.
+//! You supply a closure that creates transports. Given `None`, it must pick a fresh address that
+//! earlier transports can reach. Otherwise it must bind the given address, which a closed transport
+//! has freed.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -21,13 +21,13 @@
 //! # });
 //! ```
 //!
-//! The checks dial by address alone, without names, as a node does with its seeds. They repeat a
-//! packet until it arrives, since packets may be lost. A transport under test should lose few
-//! packets, and its streams should not break. Each wait is limited to 30 s of tokio's clock.
+//! The checks dial by address alone, as a node does with its seeds, and resend each packet until it
+//! arrives. The transport under test should lose few packets, and its streams shouldn't break.
+//! Every wait times out after 30 s on tokio's clock.
 //!
-//! Three rules have no general test: a full queue drops packets without blocking the caller,
-//! [`SendError::Io`](crate::SendError::Io) is returned when it should be, and
-//! [`rtt`](crate::Transport::rtt) is right.
+//! Three rules can't be tested generically: that a full queue drops packets without blocking, that
+//! [`SendError::Io`](crate::SendError::Io) is returned when it should be, and that
+//! [`rtt`](crate::Transport::rtt) is accurate.
 
 mod close;
 mod exhaustion;
@@ -64,7 +64,7 @@ pub use self::streams::{
 pub use self::support::pace_paused_clock;
 pub use self::support::until;
 
-/// Runs the checks for all transports, in sequence.
+/// Runs the checks that apply to every transport, one after another.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -105,7 +105,7 @@ where
 /// If this hangs, look for a read loop that never yields to the runtime.
 ///
 /// # Panics
-/// Panics if the transport fails a check, or advertises another address than a loopback address.
+/// Panics if the transport fails a check, or advertises a non-loopback address.
 pub async fn check_middleboxes<T, F>(make: F)
 where
     T: Transport,

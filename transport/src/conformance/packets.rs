@@ -1,4 +1,4 @@
-//! Checks of packets and addresses.
+//! Conformance checks for packets and addresses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,8 +14,7 @@ use super::support::{
 };
 use crate::{SendError, Transport, canonical_addr};
 
-/// Checks that the advertised address is canonical and reachable, and belongs to one transport
-/// only.
+/// Checks that the advertised address is canonical, reachable and unique.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -49,7 +48,7 @@ pub async fn packets_arrive_whole<T: Transport>(make: impl AsyncFn(Option<Socket
     close_both(a, b).await;
 }
 
-/// Checks that packets arrive whole if many tasks send them at the same time.
+/// Checks that packets arrive intact when many tasks send concurrently.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -128,7 +127,7 @@ pub async fn oversize_packets_are_refused<T: Transport>(
     close_both(a, b).await;
 }
 
-/// Checks that a packet of zero bytes is not delivered, and that later packets arrive.
+/// Checks that an empty packet isn't delivered, and that later packets still arrive.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -148,8 +147,8 @@ pub async fn empty_packets_are_not_delivered<T: Transport>(
     close_both(a, b).await;
 }
 
-/// Checks that a packet that does not fit the caller's buffer is dropped, and not truncated. The
-/// next packet must arrive.
+/// Checks that a packet too large for the caller's buffer is dropped rather than truncated, and
+/// that the next one arrives.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -174,7 +173,7 @@ pub async fn unfit_packets_are_dropped<T: Transport>(make: impl AsyncFn(Option<S
     close_both(a, b).await;
 }
 
-/// Checks that an answer to a packet's source reaches the sender, and that the source is canonical.
+/// Checks that a packet's source address is canonical, and that replies to it reach the sender.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -223,7 +222,7 @@ pub async fn cancelled_receives_lose_nothing<T: Transport>(
 /// Rounds of [`cancelled_receives_lose_nothing`] after which a packet counts as lost.
 const RESEND_EVERY: usize = 100;
 
-/// Checks that packets pass while a stream between the same nodes is full and is not read.
+/// Checks that a full, unread stream doesn't block packets between the same nodes.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

@@ -27,12 +27,10 @@ enum Closing {
     Server,
 }
 
-/// Checks that packets and streams pass again after a NAT has lost its flows and changed its
-/// address.
+/// Checks that packets and streams recover after a NAT loses its flows and changes its address.
 ///
-/// The middlebox silences its flows, and uses new source ports. It also uses another IPv4 address
-/// if the system has one. An answer to the new [`Source`](crate::Source) of a packet must reach the
-/// sender.
+/// The middlebox silences its flows and switches to new source ports, and to another IPv4 address
+/// if one is available. Replies to a packet's new [`Source`](crate::Source) must reach the sender.
 ///
 /// # Panics
 /// Panics if the transport fails the check.
@@ -62,11 +60,10 @@ async fn change_source<T: Transport>(
     close_both(client, server).await;
 }
 
-/// Checks that packets and streams reach a restarted peer, although the connections to its
-/// predecessor look open.
+/// Checks that packets and streams reach a restarted peer despite half-open connections.
 ///
-/// The middlebox silences its flows, so the end of the old peer never reaches the client. A new
-/// transport then binds the peer's address. The client must give up connections that do not answer.
+/// The middlebox silences its flows so that the client never sees the old peer close, and a new
+/// transport binds the same address. The client must abandon its unresponsive connections.
 ///
 /// # Panics
 /// Panics if the transport fails the check.
@@ -96,15 +93,15 @@ async fn restart_server<T: Transport>(
     close_both(client, server).await;
 }
 
-/// Checks that bytes after the end of a connection or datagram do not stop a transport.
+/// Checks that a transport survives trailing junk on a connection or datagram.
 ///
 /// The middlebox appends 6,000 bytes to the last write of each TCP connection, for example to a TLS
 /// `close_notify`. It also appends them to a copy of each datagram. The transport may deliver the
 /// bytes, drop them or report an error. It must close the connection, keep serving other peers, and
 /// return from `close`.
 ///
-/// A transport that loops without yielding blocks the runtime. The check then hangs and does not
-/// panic.
+/// A transport that loops without yielding blocks the runtime, so the check hangs instead of
+/// panicking.
 ///
 /// # Panics
 /// Panics if the transport fails the check.

@@ -1,4 +1,4 @@
-//! Checks of streams.
+//! Conformance checks for streams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -55,8 +55,7 @@ pub async fn streams_carry_bulk_both_ways<T: Transport>(
     close_both(a, b).await;
 }
 
-/// Checks that the peer reads the end of the stream after one side's `shutdown`, and can still
-/// answer.
+/// Checks that after one side's `shutdown`, the peer reads EOF and can still reply.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -222,7 +221,7 @@ async fn until_hello<T: Transport>(on: &T) {
     }
 }
 
-/// Checks that waits for a stream can be cancelled repeatedly without losing a stream.
+/// Checks that repeatedly cancelling `accept_stream` never loses a stream.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.

@@ -1,4 +1,4 @@
-//! Bounded waits for the checks, and packets that show whether they are whole.
+//! Helpers for the checks: bounded waits and self-verifying packets.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -32,8 +32,8 @@ pub(super) fn destination<T: Transport>(of: &T) -> Destination {
     of.advertise_addr().into()
 }
 
-/// Returns the content of a packet or stream of `len` bytes. Every byte depends on the length. So a
-/// truncated packet, or two joined packets, differ from every whole packet.
+/// Returns a `len`-byte payload in which every byte depends on the length, so that truncated or
+/// merged packets never look intact.
 pub(super) fn pattern(len: usize) -> Vec<u8> {
     let mut state = (len as u32).wrapping_mul(2_654_435_761).wrapping_add(1);
     (0..len)
@@ -192,12 +192,11 @@ pub(super) async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::O
     .await
 }
 
-/// Lets a test with loopback sockets run on the paused clock of one thread, where a busy machine
-/// causes no timeouts.
+/// Lets a single-threaded test use loopback sockets with a paused clock, so that a busy machine
+/// can't cause timeouts.
 ///
-/// By itself, a paused clock jumps to the next timer although a socket is ready. The task that this
-/// function starts lets it advance by at most 1 ms for each poll of the sockets, and never faster
-/// than real time.
+/// A paused clock normally jumps to the next timer even if a socket is ready. This spawns a task
+/// that limits it to 1 ms per socket poll, and never lets it outrun real time.
 #[doc(hidden)]
 pub fn pace_paused_clock() {
     const TICK: Duration = Duration::from_millis(1);

@@ -1,4 +1,4 @@
-//! The choice of the advertised address.
+//! Chooses the address to advertise.
 
 use std::fmt;
 use std::io;
@@ -11,24 +11,24 @@ use super::interfaces::{Interface, interfaces};
 ///
 /// - If `wanted` is given, that address. Port 0 is replaced by the bound port.
 /// - Otherwise `bound`, unless it is a wildcard such as `0.0.0.0`.
-/// - For a wildcard, an address of this machine's interfaces.
+/// - For a wildcard, one of this machine's interface addresses.
 ///
-/// The rules for a wildcard, in this order:
-/// 1. The address has the wildcard's IP version. A dual-stack `[::]` accepts both, and prefers IPv4
-///    if the next rule leaves a choice.
-/// 2. Private addresses (RFC 1918 and fc00::/7) come first, then public ones. Addresses of bridges
-///    for containers and virtual machines, and of interfaces without a carrier, come next, then
-///    loopback. Link-local ones are never used.
+/// Interface addresses are ranked by these rules, in order:
+/// 1. The IP version must match the wildcard's. A dual-stack `[::]` accepts both, and prefers IPv4
+///    if the next rule ends in a tie.
+/// 2. Private addresses (RFC 1918 and fc00::/7) come first, then public ones, then container or VM
+///    bridges and interfaces without a carrier, and finally loopback. Link-local addresses are
+///    never used.
 /// 3. On Linux, a stable IPv6 address is preferred to a temporary one. A deprecated address follows
 ///    all other private and public ones. Duplicate addresses are never used.
 /// 4. The address that the default route uses is preferred.
-/// 5. An address that Linux still checks for a duplicate follows an equal one that is ready.
-/// 6. The first address in the system's order is used.
+/// 5. An address still undergoing Linux's duplicate detection ranks below one that is ready.
+/// 6. Remaining ties go to the first address that the OS lists.
 ///
 /// [`AdvertisedAddr`](super::AdvertisedAddr) chooses again when the machine's addresses change.
 ///
 /// # Errors
-/// Fails if the system does not list its interfaces.
+/// Fails if the network interfaces can't be listed.
 pub fn advertise_addr(wanted: Option<SocketAddr>, bound: Local) -> io::Result<SocketAddr> {
     match fixed_addr(wanted, bound) {
         Some(addr) => Ok(addr),
@@ -152,8 +152,8 @@ fn has_default_route(interface: &Interface, all: &[Interface], routes: &[Option<
     let mut sources = all.iter().filter(|source| routes.contains(&Some(source.ip)));
     sources.any(|source| {
         if source.is_temporary {
-            // A route prefers a temporary address. That address then stands for the stable ones of
-            // its interface.
+            // Routes prefer temporary addresses, so let one represent the stable addresses on its
+            // interface.
             source.name == interface.name && interface.ip.is_ipv6()
         } else {
             source.ip == interface.ip

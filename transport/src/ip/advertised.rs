@@ -1,4 +1,4 @@
-//! The advertised address of a running transport.
+//! Keeps the advertised address current as the machine's addresses change.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,8 +18,8 @@ const RETURN_GRACE: Duration = Duration::from_secs(20);
 /// The address that a transport advertises, chosen by the rules of
 /// [`advertise_addr`](super::advertise_addr).
 ///
-/// If the settings leave the choice to the machine's interfaces, [`renew`](Self::renew) chooses
-/// again. Each choice is logged with its reason.
+/// If the address was picked from the machine's interfaces, [`renew`](Self::renew) picks again.
+/// Each choice is logged with its reason.
 ///
 /// A node checks the machine's addresses when Linux reports a change, before each join, and every
 /// 30 s. It keeps its advertised address while the machine has it and members reach it, even if a
@@ -56,7 +56,7 @@ impl AdvertisedAddr {
     /// Chooses the address for a transport whose first socket is `bound`.
     ///
     /// # Errors
-    /// Fails if the system does not list its interfaces.
+    /// Fails if the network interfaces can't be listed.
     pub fn new(wanted: Option<SocketAddr>, bound: Local) -> io::Result<Self> {
         let addr = match fixed_addr(wanted, bound) {
             Some(addr) => addr,
@@ -91,7 +91,7 @@ impl AdvertisedAddr {
         state.is_local.then(|| state.addr.ip())
     }
 
-    /// Stores whether members reach the current address, for the next [`renew`](Self::renew).
+    /// Records whether members can reach the current address, for the next [`renew`](Self::renew).
     pub fn set_reached(&self, is_reached: Option<bool>) {
         let mut state = self.write();
         state.is_reached = is_reached;
@@ -111,18 +111,17 @@ impl AdvertisedAddr {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Chooses the address again, if the settings leave the choice, and returns it.
+    /// Re-evaluates the address, unless the config fixes it, and returns the result.
     ///
-    /// - The current address stays while the machine has it and members reach it.
-    /// - If no member reaches it, the former address returns as soon as its interface has a
-    ///   carrier. Without a former one, the current address stays while its own interface has a
+    /// - The current address is kept as long as the machine has it and members can reach it.
+    /// - If none can, the node reverts to its former address as soon as that interface has a
+    ///   carrier. Without a former address, it keeps the current one while its interface has a
     ///   carrier.
     /// - A node without members takes the best kind of address, and prefers the former one, then
     ///   the current one.
     ///
     /// # Errors
-    /// Fails if the machine no longer has the address to which the transport is bound, or does not
-    /// list its interfaces.
+    /// Fails if the machine has lost the bound address, or its interfaces can't be listed.
     pub fn renew(&self) -> io::Result<SocketAddr> {
         let State { addr: current, former, is_reached, returned_at, .. } = self.read();
         // After a return, members get time to reach the address. The node would otherwise move back
@@ -167,7 +166,7 @@ impl AdvertisedAddr {
         Err(io::Error::new(io::ErrorKind::AddrNotAvailable, message))
     }
 
-    /// Waits until the addresses of this machine change. The future is cancel safe.
+    /// Waits until this machine's addresses change. This method is cancel safe.
     ///
     /// This method never returns if the advertised address does not depend on the machine's
     /// addresses, or if the system does not report changes.

@@ -1,4 +1,4 @@
-//! The addresses of this machine, and the kind of their interfaces.
+//! Lists this machine's addresses and classifies their interfaces.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Functions for transports over IP sockets: opening sockets, and choosing the advertised address.
+//! Helpers for IP transports: opening sockets and choosing the advertised address.
 
 mod advertise;
 mod advertised;
@@ -15,24 +15,24 @@ pub use advertised::AdvertisedAddr;
 
 /// Whether TCP on this operating system [shows crashes](crate::Transport::shows_crashes).
 ///
-/// Windows resets the connections of an exited process, and a reset is no evidence, since firewalls
-/// send resets too. It also reports a refused connection only after 2 s, when the check for a crash
-/// has ended.
+/// This is `false` on Windows, which resets an exited process's connections. A reset proves
+/// nothing, because firewalls send them too. Windows also takes 2 s to report a refused connection,
+/// by which time the crash check is over.
 pub const TCP_SHOWS_CRASHES: bool = !cfg!(windows);
 
 /// A local address to bind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Local {
-    /// The address. After binding, it has the port that was bound.
+    /// The address, including the actual port once bound.
     pub addr: SocketAddr,
     /// Whether this is an IPv6 socket that also carries IPv4.
     pub dual_stack: bool,
 }
 
-/// Creates a non-blocking socket for this address, and does not bind it.
+/// Creates a non-blocking socket for this address, without binding it.
 ///
 /// # Errors
-/// Returns the error of the operating system.
+/// Returns the underlying I/O error.
 pub fn new_socket(local: Local, kind: Type, protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(local.addr), kind, Some(protocol))?;
     if local.addr.is_ipv6() {
@@ -42,14 +42,13 @@ pub fn new_socket(local: Local, kind: Type, protocol: Protocol) -> io::Result<So
     Ok(socket)
 }
 
-/// Binds a non-blocking UDP socket, with buffers of these sizes in bytes or the largest that the
-/// system allows.
+/// Binds a non-blocking UDP socket, requesting the given buffer sizes in bytes.
 ///
-/// A size that the system refuses is halved until it is accepted. Returns the socket and the size
-/// of its receive buffer as the system reports it. Linux reports twice the usable size.
+/// If the OS rejects a size, it is halved until accepted. Returns the socket and its reported
+/// receive buffer size, which on Linux is twice the usable size.
 ///
 /// # Errors
-/// Returns the error of the operating system.
+/// Returns the underlying I/O error.
 pub fn bind_udp(
     local: Local,
     recv_buffer_bytes: usize,
@@ -65,10 +64,10 @@ pub fn bind_udp(
 
 /// Binds a non-blocking TCP socket and listens on it.
 ///
-/// `backlog` is the number of connections that the system completes before they are accepted.
+/// `backlog` is how many established connections the OS queues until they are accepted.
 ///
 /// # Errors
-/// Returns the error of the operating system.
+/// Returns the underlying I/O error.
 pub fn listen_tcp(local: Local, backlog: i32) -> io::Result<TcpListener> {
     let socket = new_socket(local, Type::STREAM, Protocol::TCP)?;
     // A restarted node gets its port even while old connections linger. On Windows, the option
@@ -80,7 +79,7 @@ pub fn listen_tcp(local: Local, backlog: i32) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Logs the error of a socket option that the transport can do without.
+/// Logs and ignores a failure to set a non-essential socket option.
 #[doc(hidden)]
 pub fn skip_if_refused(option: &str, result: io::Result<()>) {
     if let Err(error) = result {

@@ -1,4 +1,4 @@
-//! Notifications about changes of the machine's addresses.
+//! Watches for changes to the machine's addresses.
 
 /// Reports changes of interfaces and their addresses. Linux sends them over a netlink socket. On
 /// other systems, and if the socket cannot be opened, no change is reported.

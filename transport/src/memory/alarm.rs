@@ -1,4 +1,4 @@
-//! A timer that is created when it is first needed.
+//! A lazily created timer.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Creates its timer at the first delay and reuses it afterwards. So a network without delays needs
-/// no timers.
+/// Creates its timer on the first delay and then reuses it, so a zero-latency network doesn't need
+/// timers.
 #[derive(Debug, Default)]
 pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
 

@@ -19,12 +19,12 @@ use super::uplink::Uplink;
 use crate::RecvError;
 use crate::lock;
 
-/// The maximum number of packets that are queued for one node or on their way to it. Further
-/// packets are dropped and counted.
+/// The maximum number of packets queued for or in flight to one node. Excess packets are dropped
+/// and counted.
 pub const QUEUED_PACKETS: usize = 1024;
 
-/// The maximum number of streams that one node has not accepted. Further dials wait for room until
-/// their timeout.
+/// The size of a node's accept backlog. When it is full, dials wait until there is room or they
+/// time out.
 pub const QUEUED_STREAMS: usize = 1024;
 
 /// What happens to one packet on its link.

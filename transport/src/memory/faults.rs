@@ -1,4 +1,4 @@
-//! Faults of one host or process: a slow interface, a freeze, a crash, and the loss of the host.
+//! Injects host and process faults: slow interfaces, freezes, crashes and host loss.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,39 +9,37 @@ use super::stream::Pipe;
 use crate::canonical_addr;
 
 impl MemoryNetwork {
-    /// Limits the rate at which an address sends, in bytes per second. `None`, the default, is no
-    /// limit.
+    /// Limits an address's outbound bandwidth, in bytes per second. Defaults to `None` (unlimited).
     ///
-    /// Packets and streams to all peers share the rate. Streams wait for it. Packets pass the
-    /// waiting bytes of streams, and are dropped if they would wait for more than 200 ms behind
-    /// other packets. The limit outlasts a restart of the node.
+    /// The limit covers packets and streams to all peers, and survives a node restart. Streams wait
+    /// for bandwidth. Packets skip ahead of queued stream data, but are dropped if they would wait
+    /// over 200 ms behind other packets.
     pub fn set_bandwidth(&self, from: SocketAddr, bytes_per_second: Option<u64>) {
         self.table().host(canonical_addr(from)).uplink.set_rate(bytes_per_second);
     }
 
-    /// Sets whether transports [show crashes](crate::Transport::shows_crashes), as those over TCP
-    /// do. Default `false`.
+    /// Sets whether transports [show crashes](crate::Transport::shows_crashes), as TCP does.
+    /// Defaults to `false`.
     ///
-    /// Call this method before the nodes start. They then detect a [`crash`](Self::crash) within
-    /// half a second, and otherwise by their probes.
+    /// Call this before starting the nodes. If enabled, they detect a [`crash`](Self::crash) within
+    /// half a second instead of relying on probes.
     pub fn set_shows_crashes(&self, shows_crashes: bool) {
         self.shared.shows_crashes.store(shows_crashes, Ordering::Relaxed);
     }
 
-    /// Stops the process at this address until [`thaw`](Self::thaw), as SIGSTOP or a long garbage
-    /// collection does.
+    /// Pauses the process at this address until [`thaw`](Self::thaw), like SIGSTOP or a long GC
+    /// pause.
     ///
-    /// The node sends nothing, reads nothing, and handles no timers of the protocol. Its host still
-    /// queues packets and completes dials. Calls of its handle that need the node wait, including a
-    /// shutdown. Time limits of its streams still expire. Without a process at the address, the
-    /// call has no effect.
+    /// The node stops sending, receiving and running protocol timers, and any call on its handle
+    /// that needs the node waits, including shutdown. Its host still queues packets and completes
+    /// dials, and stream timeouts still expire. Does nothing if there is no process at the address.
     pub fn freeze(&self, addr: SocketAddr) {
         if let Some(endpoint) = self.endpoint(canonical_addr(addr)) {
             endpoint.process.freeze();
         }
     }
 
-    /// Lets a [frozen](Self::freeze) process continue.
+    /// Resumes a [frozen](Self::freeze) process.
     pub fn thaw(&self, addr: SocketAddr) {
         if let Some(endpoint) = self.endpoint(canonical_addr(addr)) {
             endpoint.process.thaw();
@@ -50,8 +48,8 @@ impl MemoryNetwork {
 
     /// Kills the process at this address, while its host keeps running.
     ///
-    /// Peers see the end of its streams, and their dials are refused. The node shuts down, and its
-    /// address is free.
+    /// Peers see its streams close, and their dials are refused. The node shuts down and frees its
+    /// address.
     pub fn crash(&self, addr: SocketAddr) {
         let addr = canonical_addr(addr);
         for pipe in self.pipes_of(addr) {
@@ -60,11 +58,11 @@ impl MemoryNetwork {
         self.close(addr);
     }
 
-    /// Removes the host at this address, as a power failure does.
+    /// Simulates a power failure on the host at this address.
     ///
-    /// Peers see nothing: their streams stay open and silent, and their dials time out. The node
-    /// shuts down. The address stays unreachable until it is bound again. The new host then resets
-    /// each old stream as soon as the peer has written to it.
+    /// The node shuts down without any signal to its peers, whose streams stay open but silent and
+    /// whose dials time out. The address is unreachable until it is bound again, after which the
+    /// new host resets each old stream once the peer has written to it.
     pub fn vanish(&self, addr: SocketAddr) {
         let addr = canonical_addr(addr);
         self.change_links(|links| {

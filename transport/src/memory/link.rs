@@ -1,4 +1,4 @@
-//! Delay, loss and blocks of links between two addresses.
+//! Simulates latency, packet loss and blocked links between two addresses.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 /// The maximum delay. Longer delays are reduced to it, so that no setting overflows the clock.
 const MAX_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The behaviour of one direction between two addresses. The default is a perfect link.
+/// How a link behaves in one direction. The default is a perfect link.
 ///
 /// Set the fields that matter, and take the rest from the default:
 ///
@@ -20,22 +20,21 @@ const MAX_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LinkConfig {
-    /// The time that a packet, or a byte of a stream, takes. Default 0, at most a day.
+    /// The one-way latency for packets and stream data. Defaults to 0; at most a day.
     pub delay: Duration,
-    /// The maximum of a random time that is added to `delay`, for each packet and each write to a
-    /// stream. Default 0.
+    /// The maximum random time added to `delay` for each packet or stream write. Defaults to 0.
     ///
-    /// It can reorder packets. The bytes of a stream stay in order.
+    /// Jitter can reorder packets, but never stream data.
     pub jitter: Duration,
-    /// The share of packets that are lost, from 0 to 1. Values outside are cut to that range.
-    /// Streams lose nothing. Default 0.
+    /// The packet loss probability, clamped to between 0 and 1. Defaults to 0. Streams are
+    /// unaffected.
     pub loss: f64,
-    /// The share of packets that arrive twice, from 0 to 1. Values outside are cut to that range.
-    /// Default 0.
+    /// The probability that a packet arrives twice, clamped to between 0 and 1. Defaults to 0.
     pub duplicate: f64,
-    /// Whether packets pass. Default `true`.
+    /// Whether packets get through. Defaults to `true`.
     pub packets_ok: bool,
-    /// Whether streams pass; see [streams over a blocked link](super#streams). Default `true`.
+    /// Whether streams get through; see [streams over a blocked link](super#streams). Defaults to
+    /// `true`.
     pub streams_ok: bool,
 }
 

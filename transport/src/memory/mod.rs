@@ -1,8 +1,8 @@
-//! A network inside the process, with delay, loss and partitions, for tests.
+//! An in-process test network with latency, packet loss and partitions.
 //!
-//! A [`MemoryNetwork`] connects the [`MemoryTransport`]s that are bound to it. Each direction of a
-//! link has its own settings: packets from `a` to `b` can be lost while `b` still reaches `a`. A
-//! link uses the default [`LinkConfig`] unless it has its own. Any link can also be blocked.
+//! A [`MemoryNetwork`] connects the [`MemoryTransport`]s bound to it. Links are configured per
+//! direction, so packets from `a` to `b` can be lost while `b` still reaches `a`. Each link uses
+//! the default [`LinkConfig`] unless you override it, and can also be blocked.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -29,16 +29,15 @@
 //! Delays use tokio's clock, so a test with a paused clock runs without waiting.
 //!
 //! # Hosts
-//! Each address is a host with at most one process. A process can [`freeze`](MemoryNetwork::freeze)
-//! or [`crash`](MemoryNetwork::crash), and a host can [`vanish`](MemoryNetwork::vanish) or have
-//! [little bandwidth](MemoryNetwork::set_bandwidth). After a crash or a loss, any node can bind the
-//! address.
+//! Each address is a host running at most one process. A process can
+//! [`freeze`](MemoryNetwork::freeze) or [`crash`](MemoryNetwork::crash), and a host can
+//! [`vanish`](MemoryNetwork::vanish) or have [limited bandwidth](MemoryNetwork::set_bandwidth).
+//! Crashing or vanishing frees the address for any node.
 //!
 //! # Packets
-//! - The network decides when a packet is sent whether it arrives. Later blocks and settings do not
-//!   affect it.
-//! - Each sender has its own random generator, seeded with the network's seed and the sender's
-//!   address. So the same sends have the same losses.
+//! - A packet's fate is decided when it is sent, so later link changes don't affect it.
+//! - Losses are reproducible, because each sender has its own random generator, seeded from the
+//!   network's seed and the sender's address.
 //! - A packet to an unbound address is dropped.
 //! - A receiver queues up to [`QUEUED_PACKETS`]. Further packets are dropped.
 //!
@@ -46,9 +45,9 @@
 //! - Streams and dials need both directions of a link, since TCP needs acknowledgements.
 //! - A dial over a blocked link waits, and succeeds if the link heals within the timeout.
 //! - An open stream stalls while its link is blocked, and continues afterwards.
-//! - A dial takes one round trip. Bytes take the delay of their direction.
-//! - Each direction buffers up to [`STREAM_BUFFER_BYTES`]. So a delay limits the rate, as a TCP
-//!   window does.
+//! - A dial takes one round trip, and data takes the one-way delay.
+//! - Each direction buffers up to [`STREAM_BUFFER_BYTES`], so latency limits throughput as it does
+//!   with a TCP window.
 //! - Each node queues up to [`QUEUED_STREAMS`] that it has not accepted.
 
 mod alarm;
@@ -87,20 +86,21 @@ use self::stream::Pipe;
 use self::uplink::Uplink;
 use crate::{canonical_addr, lock};
 
-/// The default limit for one packet. [`MemoryNetwork::set_max_packet_bytes`] changes it.
+/// The default packet size limit. Change it with [`MemoryNetwork::set_max_packet_bytes`].
 pub const DEFAULT_MAX_PACKET_BYTES: usize = 1400;
 
 /// The first port that is assigned for port 0.
 const FIRST_FREE_PORT: u16 = 1024;
 
-/// The reason why an address could not be bound.
+/// An error binding an in-memory address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemoryBindError {
     /// Another transport is bound to this address.
     #[error("address {0} is in use on the in-memory network; choose another one")]
     InUse(SocketAddr),
-    /// An address such as `0.0.0.0`. This network has no interfaces to choose from.
+    /// The address is a wildcard such as `0.0.0.0`, but this network has no interfaces to choose
+    /// from.
     #[error("address {0} is a wildcard; the in-memory network needs the address of one node")]
     Unspecified(SocketAddr),
     /// Port 0 was requested, and all ports of this IP address are in use.
@@ -108,8 +108,7 @@ pub enum MemoryBindError {
     NoFreePort(SocketAddr),
 }
 
-/// A network inside the process; see the [module documentation](self). Clones share the same
-/// network.
+/// An in-process network; see the [module documentation](self). Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
     shared: Arc<Shared>,
@@ -213,17 +212,18 @@ impl MemoryNetwork {
         Ok(MemoryTransport::new(self.clone(), endpoint))
     }
 
-    /// Sets the limit in bytes for one packet, for all nodes. Default [`DEFAULT_MAX_PACKET_BYTES`].
+    /// Sets the packet size limit for all nodes, in bytes. Defaults to
+    /// [`DEFAULT_MAX_PACKET_BYTES`].
     pub fn set_max_packet_bytes(&self, max_packet_bytes: usize) {
         self.shared.max_packet_bytes.store(max_packet_bytes, Ordering::Relaxed);
     }
 
-    /// Sets the behaviour of all links without settings of their own.
+    /// Configures every link that hasn't been configured individually.
     pub fn set_default_link(&self, link: LinkConfig) {
         self.change_links(|links| links.default = link);
     }
 
-    /// Sets the behaviour of one direction of a link.
+    /// Configures one direction of a link.
     pub fn set_link(&self, from: SocketAddr, to: SocketAddr, link: LinkConfig) {
         self.change_links(|links| {
             links.special.insert(canonical_pair(from, to), link);
@@ -256,20 +256,19 @@ impl MemoryNetwork {
         });
     }
 
-    /// Ends all blocks and partitions. The settings of links stay.
+    /// Removes all blocks and partitions, leaving link configs unchanged.
     pub fn heal(&self) {
         self.change_links(|links| links.blocked.clear());
     }
 
-    /// Returns the counts since the network was created.
+    /// Returns a snapshot of the counters, accumulated since creation.
     pub fn stats(&self) -> MemoryStats {
         self.shared.counters.snapshot()
     }
 
-    /// Returns a hash of the time, the sender, the receiver and the size of each packet so far.
+    /// Returns a hash of the time, sender, receiver and size of every packet so far.
     ///
-    /// Two runs of one program with equal digests had the same traffic. So a test can check that it
-    /// repeats exactly.
+    /// Compare the digests from two runs to check that a test produces exactly the same traffic.
     pub fn digest(&self) -> u64 {
         self.table().digest.as_ref().map_or(0, |(_, hasher)| hasher.finish())
     }

@@ -1,4 +1,4 @@
-//! The simulated process behind a transport: the seed of its random choices, and whether it runs.
+//! The simulated process behind a transport: its random seed, and whether it is frozen.
 
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -7,8 +7,9 @@ use crate::lock;
 
 /// The simulated process of a node on a [`MemoryNetwork`](super::MemoryNetwork).
 ///
-/// [`Transport::memory_process`](crate::Transport::memory_process) returns it. Only a
-/// `MemoryNetwork` can create one, so no settings file makes a node on a real network predictable.
+/// Returned by [`Transport::memory_process`](crate::Transport::memory_process). Only a
+/// `MemoryNetwork` can create one, so a config file can't make a node on a real network
+/// predictable.
 #[derive(Clone, Debug)]
 pub struct MemoryProcess(Arc<State>);
 

@@ -1,4 +1,4 @@
-//! Counters of the in-memory network.
+//! In-memory network counters.
 
 crate::counters! {
     /// Counts over all nodes since the network was created.

@@ -1,4 +1,4 @@
-//! Streams of the in-memory network. A stream is a pair of pipes, one for each direction.
+//! In-memory streams, built from one pipe per direction.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,14 +19,14 @@ use super::process::MemoryProcess;
 use super::uplink::Uplink;
 use crate::lock;
 
-/// The maximum number of bytes that one direction of a stream buffers, both on their way and
-/// unread. A writer that is this far ahead of its reader waits.
+/// How many bytes a stream buffers in each direction, in flight or unread. Writes wait once the
+/// buffer is full.
 pub const STREAM_BUFFER_BYTES: usize = 64 * 1024;
 
 /// One end of a stream between two [`MemoryTransport`](super::MemoryTransport)s.
 ///
-/// Dropping it shuts down its writing direction, after the bytes that are already written. From
-/// then on, writes at the other end fail with [`io::ErrorKind::BrokenPipe`].
+/// Dropping it closes the write half after any data already written, and makes the peer's later
+/// writes fail with [`io::ErrorKind::BrokenPipe`].
 pub struct MemoryStream {
     owner: MemoryProcess,
     outgoing: Arc<Pipe>,

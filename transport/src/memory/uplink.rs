@@ -1,7 +1,7 @@
-//! The rate at which one address sends.
+//! Limits an address's outbound bandwidth.
 //!
-//! Packets and streams share the rate. As with the fair queueing of Linux, packets do not wait
-//! behind the bytes of streams.
+//! Packets and streams share the bandwidth but, as with Linux's fair queueing, packets don't wait
+//! behind stream data.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::lock;
 /// The longest time for which a packet waits behind other packets. A packet that would wait longer
 /// is dropped.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(200);
-/// The most bytes of a stream that arrive at once over a limited link. So a reader sees steady
+/// The largest chunk of stream data delivered over a rate-limited link, so that readers see steady
 /// progress.
 const MAX_SEGMENT_BYTES: usize = 4096;
 

@@ -1,5 +1,4 @@
-//! Copies each value from version 0.24 of the crate `metrics`, which this library uses, to version
-//! 0.25.
+//! Mirrors every value from `metrics` 0.24, which this library uses, to `metrics` 0.25.
 
 use std::sync::Arc;
 

@@ -16,14 +16,14 @@ pub use metrics::{with_local_recorder, with_recorder};
 pub use self::both::{with_local_recorder, with_recorder};
 use crate::{EcoString, lock};
 
-/// The origin of all metrics of this library.
+/// The metadata attached to all of this library's metrics.
 pub const METADATA: Metadata<'static> =
     Metadata::new("memberlist", Level::INFO, Some("memberlist"));
 
 /// The labels that the Prometheus exporter adds to a histogram.
 pub const HISTOGRAM_LABELS: [&str; 2] = ["le", "quantile"];
 
-/// Identifies the current recorders of this thread, of both versions, by their addresses.
+/// Identifies this thread's current recorders, for both `metrics` versions, by address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecorderId([usize; 2]);
 
@@ -41,8 +41,8 @@ impl RecorderId {
 
 /// Returns the node's labels for a metric that uses the label names `taken` itself.
 ///
-/// With two labels of one name, an exporter would merge series. So such a label of the node gets
-/// the prefix `node_`, as often as is needed for a free name.
+/// Duplicate label names would make an exporter merge series, so a clashing node label is prefixed
+/// with `node_` until it is unique.
 pub fn node_labels(labels: &[Label], taken: &[&str]) -> Vec<Label> {
     let is_used = |name: &str| labels.iter().any(|label| label.key() == name);
     let renamed = |label: &Label| {
@@ -61,7 +61,7 @@ pub fn node_labels(labels: &[Label], taken: &[&str]) -> Vec<Label> {
 /// All metrics of a transport.
 #[derive(Clone, Copy, Debug)]
 pub struct Catalogue {
-    /// The start of all names, such as `memberlist.quic.`.
+    /// The prefix for all metric names, such as `memberlist.quic.`.
     pub prefix: &'static str,
     /// Returns the name of each counter, with its help text.
     pub counters: fn() -> Vec<(&'static str, String)>,
@@ -74,15 +74,15 @@ pub struct Catalogue {
 /// A gauge or histogram of a transport.
 #[derive(Clone, Copy, Debug)]
 pub struct Description {
-    /// The name after the prefix of the transport.
+    /// The metric name, without the transport's prefix.
     pub name: &'static str,
-    /// The unit as `metrics` spells it, or an empty text.
+    /// The unit as `metrics` spells it, or an empty string.
     pub unit: &'static str,
     /// The help text.
     pub help: &'static str,
 }
 
-/// One value to write, with its name after the prefix of the transport.
+/// A value to record, named without the transport's prefix.
 #[derive(Clone, Copy, Debug)]
 pub enum Reading {
     /// The current value of a gauge.
@@ -91,10 +91,10 @@ pub enum Reading {
     Measurement(&'static str, f64),
 }
 
-/// The series of one transport: its labels, and the counts that were already written.
+/// One transport's metric series: its labels, and the counts written so far.
 ///
-/// Counters are written as increases. So several transports can share a series, and a transport
-/// that replaces another one continues its series.
+/// Counters are written as increments, so several transports can share a series, and a replacement
+/// transport continues where the old one left off.
 #[derive(Debug)]
 pub struct Series {
     catalogue: Catalogue,
@@ -135,7 +135,7 @@ impl Series {
         self.is_manual.load(Ordering::Relaxed)
     }
 
-    /// Sets the labels, which are those of the node.
+    /// Sets the node's labels on the series.
     pub fn set_labels(&self, labels: &[(String, String)]) {
         *lock(&self.labels) = labels.to_vec();
     }
@@ -150,7 +150,7 @@ impl Series {
         vec![Label::new("node", name.map_or_else(|| addr.to_string(), |name| name.to_string()))]
     }
 
-    /// Describes these metrics to the current recorder. The help of a counter repeats its name.
+    /// Describes these metrics to the current recorder, using each counter's name as its help text.
     pub fn describe(
         &self,
         counts: impl Iterator<Item = (&'static str, u64)>,
@@ -189,8 +189,7 @@ impl Series {
         });
     }
 
-    /// Writes the increase of each count since the last call, and these readings, to the current
-    /// recorder.
+    /// Writes `readings`, and each counter's increase since the last call, to the current recorder.
     ///
     /// `name` and `addr` label the series if the node has set no labels.
     pub fn record(

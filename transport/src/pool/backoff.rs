@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::Backoff;
 
-/// The longest time for which packets fail after a failed dial.
+/// The maximum backoff after a failed dial, during which packets fail.
 pub const MAX_DIAL_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A failed dial. Until its delay has passed, packets to the address fail with its error.

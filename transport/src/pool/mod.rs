@@ -1,8 +1,8 @@
-//! The parts that the connection pools of transports share.
+//! Building blocks shared by the transports' connection pools.
 //!
-//! A pool finds a peer by its advertised address. The source IP of a connection never identifies
-//! the peer, because hosts, NATs and proxies share and change IPs. Several connections can claim
-//! one address, and their [`Standing`] decides which one carries the packets.
+//! Pools identify a peer by its advertised address and never by source IP, because hosts, NATs and
+//! proxies share and change IPs. When several connections claim one address, their [`Standing`]
+//! decides which carries the packets.
 
 mod backoff;
 mod pending;
@@ -12,14 +12,14 @@ pub use backoff::{DialBackoff, MAX_DIAL_BACKOFF};
 pub use pending::{MAX_PENDING_TIME, PendingPackets};
 pub use sources::SourceCounts;
 
-/// The rank of a connection among those to one address. The highest one is used.
+/// A connection's rank among those to the same address. The highest is used.
 ///
-/// The fields are compared in their order.
+/// Fields are compared in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Standing<T> {
     /// Whether the peer's certificate has the wanted name, or names are not checked.
     pub has_name: bool,
-    /// Whether the peer answers on the connection.
+    /// Whether the peer responds on this connection.
     pub answers: bool,
     /// Whether the peer has proved itself. Each transport states what counts as a proof.
     pub is_proven: bool,

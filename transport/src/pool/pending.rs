@@ -1,4 +1,4 @@
-//! Packets that wait for a connection.
+//! Queues packets while a connection is being established.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-/// How long a packet may wait. After this time the packet is outdated, and another member may have
-/// the address.
+/// How long a packet may be queued. After that it is stale, and the address may belong to another
+/// member.
 pub const MAX_PENDING_TIME: Duration = Duration::from_secs(1);
 /// The limit for the packets to all addresses together.
 const MAX_BYTES: usize = 4 << 20;
@@ -27,9 +27,9 @@ impl Pending {
     }
 }
 
-/// The packets that wait for connections: a limited number for each address, and 4 MiB in total.
+/// Packets waiting for a connection, limited by count per address and to 4 MiB in total.
 ///
-/// The caller ends each wait with [`take`](Self::take) or [`discard`](Self::discard).
+/// The caller must eventually [`take`](Self::take) or [`discard`](Self::discard) each queue.
 #[derive(Debug)]
 pub struct PendingPackets {
     /// The oldest packet comes first.
@@ -39,13 +39,13 @@ pub struct PendingPackets {
 }
 
 impl PendingPackets {
-    /// Creates empty queues with this limit for the packets to one address.
+    /// Creates empty queues that hold up to `max_per_addr` packets each.
     pub fn new(max_per_addr: usize) -> Self {
         Self { queues: HashMap::new(), max_per_addr, bytes: 0 }
     }
 
-    /// Queues a packet. At a limit, this drops the oldest packets to the address, and returns their
-    /// number.
+    /// Queues a packet, and returns how many of the address's oldest packets were dropped to stay
+    /// within the limits.
     pub fn push(&mut self, addr: SocketAddr, name: Option<&str>, packet: &[u8]) -> usize {
         let packet = Bytes::copy_from_slice(packet);
         let pending = Pending { since: Instant::now(), name: name.map(Box::from), packet };
@@ -61,10 +61,9 @@ impl PendingPackets {
         dropped
     }
 
-    /// Removes the packets to an address. Returns those that can be sent, and the number of the
-    /// others.
+    /// Drains an address's queue, and returns the packets to send and the number dropped.
     ///
-    /// A packet is not sent if it is outdated, or if `has_name` rejects the name of its receiver.
+    /// A packet is dropped if it is stale, or if `has_name` rejects its recipient's name.
     pub fn take(
         &mut self,
         addr: SocketAddr,

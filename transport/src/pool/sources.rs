@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-/// Counts connections by their source, for a limit.
+/// Counts connections per source, to enforce a limit.
 #[derive(Debug, Default)]
 pub struct SourceCounts(HashMap<IpAddr, usize>);
 

@@ -1,4 +1,4 @@
-//! Changes or observes a part of a transport, and forwards everything else.
+//! Intercepts selected transport calls, and forwards the rest.
 
 mod stream;
 
@@ -15,14 +15,14 @@ use crate::{
     SendError, Source, Transport,
 };
 
-/// The parts of a transport that a [`Wrapped`] transport changes.
+/// Hooks for changing or observing a [`Wrapped`] transport.
 ///
-/// Each method stands for the method of [`Transport`] with its name, and by default calls it on
-/// `inner`. `Wrapped` forwards all other methods, including the optional ones, so the node keeps
-/// the keys, the crash detection and the metrics of the inner transport.
+/// Each method overrides the [`Transport`] method of the same name, and calls `inner` by default.
+/// `Wrapped` forwards all the others, including optional ones, so the inner transport's key
+/// handling, crash detection and metrics keep working.
 ///
-/// This wrapper counts the bytes that a node sends. With the crate `memberlist`, import the types
-/// from `memberlist::transport`.
+/// The wrapper below counts the bytes that a node sends. If you use the `memberlist` crate, import
+/// the types from `memberlist::transport`.
 ///
 /// ```
 /// use std::io;
@@ -68,7 +68,8 @@ use crate::{
 pub trait Wrapper<T: Transport>: Send + Sync + 'static {
     /// Sends one packet.
     ///
-    /// A wrapper that adds bytes to packets must lower the three sizes of packets by as many.
+    /// A wrapper that adds bytes to packets must subtract that overhead from all three packet size
+    /// limits.
     fn send_packet(
         &self,
         inner: &T,
@@ -88,17 +89,17 @@ pub trait Wrapper<T: Transport>: Send + Sync + 'static {
         inner.poll_recv_packet(cx, buf)
     }
 
-    /// Returns the size in bytes of the largest packet that can be sent to this peer now.
+    /// Returns the current packet size limit for this peer, in bytes.
     fn max_packet_bytes(&self, inner: &T, to: &Destination) -> usize {
         inner.max_packet_bytes(to)
     }
 
-    /// Returns a size in bytes that `max_packet_bytes` is never below.
+    /// Returns a lower bound on `max_packet_bytes`.
     fn assured_packet_bytes(&self, inner: &T) -> usize {
         inner.assured_packet_bytes()
     }
 
-    /// Returns the size in bytes up to which packets reach every peer.
+    /// Returns the largest packet size, in bytes, that is safe on every path.
     fn safe_packet_bytes(&self, inner: &T) -> Option<usize> {
         inner.safe_packet_bytes()
     }
@@ -121,9 +122,9 @@ pub trait Wrapper<T: Transport>: Send + Sync + 'static {
         inner.accept_stream()
     }
 
-    /// Returns the wrapper for the bytes of a stream that was just opened or accepted.
+    /// Returns a wrapper for a newly opened or accepted stream.
     ///
-    /// The default changes nothing. [`Transport`] has no such method.
+    /// The default passes data through unchanged. This method has no counterpart in [`Transport`].
     fn wrap_stream(&self, stream: StreamInfo) -> Box<dyn StreamWrapper> {
         let _ = stream;
         Box::new(())
@@ -139,7 +140,7 @@ pub trait Wrapper<T: Transport>: Send + Sync + 'static {
         inner.check_process(to, timeout)
     }
 
-    /// Returns whether the first packet to a peer costs a connection.
+    /// Returns whether sending a packet to a new peer requires a connection.
     fn needs_connections(&self, inner: &T) -> bool {
         inner.needs_connections()
     }
@@ -155,7 +156,7 @@ pub trait Wrapper<T: Transport>: Send + Sync + 'static {
     }
 }
 
-/// A transport with the changes of a [`Wrapper`].
+/// A transport with a [`Wrapper`] applied.
 #[derive(Debug)]
 pub struct Wrapped<T, W> {
     inner: T,

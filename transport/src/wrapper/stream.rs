@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::ReadWrite;
 
-/// The facts about a new stream, for [`Wrapper::wrap_stream`](super::Wrapper::wrap_stream).
+/// Details of a new stream, passed to [`Wrapper::wrap_stream`](super::Wrapper::wrap_stream).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct StreamInfo {
@@ -21,7 +21,7 @@ pub struct StreamInfo {
 
 /// Changes or observes the bytes of one stream, and is dropped with the stream.
 ///
-/// By default, the `poll` methods call those of [`AsyncRead`] and [`AsyncWrite`] on `inner`.
+/// By default, the `poll` methods forward to [`AsyncRead`] and [`AsyncWrite`] on `inner`.
 pub trait StreamWrapper: Send + 'static {
     /// Reads bytes.
     fn poll_read(
@@ -52,7 +52,7 @@ pub trait StreamWrapper: Send + 'static {
         inner.poll_flush(cx)
     }
 
-    /// Closes the outbound direction.
+    /// Closes the write half.
     fn poll_shutdown(
         &mut self,
         inner: Pin<&mut dyn ReadWrite>,
@@ -61,8 +61,8 @@ pub trait StreamWrapper: Send + 'static {
         inner.poll_shutdown(cx)
     }
 
-    /// Runs when the stream has become an [idle stream](crate::Transport::make_idle), which this
-    /// value continues to wrap.
+    /// Called when the stream becomes an [idle stream](crate::Transport::make_idle). The wrapper
+    /// stays in place.
     fn on_idle(&mut self) {}
 }
 
