@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for DurationString {
 /// The settings of a node's file outside `protocol`, by their table. The top of the file has an
 /// empty name.
 ///
-/// The reader of one table cannot see the other tables, so their names stand here.
+/// The reader of one table cannot see the other tables, so their names are listed here.
 const TABLES: [(&str, &str); 4] = [
     (
         "",

@@ -93,7 +93,7 @@ pub enum BroadcastError {
         "this node has left the cluster, or has lost its name; it must be a member again before it sends"
     )]
     Left,
-    /// The queue of broadcasts is full, or needs more than 500 ms to send.
+    /// The broadcast queue is full, or would take more than 500 ms to drain.
     #[error(
         "queued broadcasts need more than 500 ms to send at `user_broadcast_bytes_per_second`; retry \
          in {} ms", retry_after.as_millis()
@@ -104,7 +104,7 @@ pub enum BroadcastError {
     },
 }
 
-/// A node or merge that the [`Application`](crate::Application) rejects, with its reason.
+/// The reason why the [`Application`](crate::Application) rejected a node or merge.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(pub String);
@@ -113,7 +113,7 @@ pub struct Refusal(pub String);
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExchangeError {
-    /// The stream failed: an I/O error, a refused connection, or a fault of this node.
+    /// The stream failed because of an I/O error, a refused connection or a local error.
     #[error("exchange with {peer} failed: {message}")]
     Io {
         /// The peer.
@@ -139,7 +139,7 @@ pub enum ExchangeError {
         /// What is wrong with the answer.
         message: String,
     },
-    /// The peer uses another label, other keys, or another encryption setting.
+    /// The peer's label, keys or encryption setting don't match this node's.
     #[error("label or encryption mismatch with {peer}: {message}")]
     Layer {
         /// The peer.
@@ -191,7 +191,7 @@ pub enum ExchangeError {
     Busy {
         /// The peer. For a join, this is the seed member, even if other members were asked later.
         peer: Peer,
-        /// The number of attempts, including those at members that the seed member named.
+        /// The number of attempts, including those through members that the seed suggested.
         attempts: u32,
         /// The retry delay from the last answer.
         retry_after: Duration,
@@ -199,10 +199,10 @@ pub enum ExchangeError {
     /// The exchange was cancelled: this node has left or shut down, or the caller stopped waiting.
     #[error("cancelled, because this node is leaving or the caller stopped waiting")]
     Cancelled,
-    /// A process runs at the peer's address, but the connection ended before its first answer.
+    /// The peer is listening, but the connection closed before its first response.
     ///
-    /// The TLS handshake or QUIC's proof of a key has failed, or the peer has reset the stream. The
-    /// two nodes usually differ in their certificates, keys, labels or transports.
+    /// The TLS handshake or QUIC key proof failed, or the peer reset the stream. This usually means
+    /// mismatched certificates, keys, labels or transports.
     #[error("exchange with {peer} failed: {message}")]
     Denied {
         /// The peer.
@@ -213,11 +213,10 @@ pub enum ExchangeError {
 }
 
 impl ExchangeError {
-    /// Returns whether a process runs at the peer's address, and it or this node has rejected the
-    /// other.
+    /// Returns whether the peer is running, but one of the two nodes rejected the other.
     ///
-    /// The settings of one of the two must then change. The result is `false` if the peer is
-    /// unreachable or busy, so that a retry may succeed.
+    /// Fixing a rejection takes a config change on one side. Returns `false` for an unreachable or
+    /// busy peer, where a retry may succeed.
     pub fn is_rejection(&self) -> bool {
         match self {
             Self::BadAnswer { .. }
@@ -232,7 +231,7 @@ impl ExchangeError {
         }
     }
 
-    /// Returns whether a host answered at the peer's address, even if it refused. If so, the route
+    /// Returns whether the peer's host responded at all. Even a refusal proves that the route
     /// works.
     pub fn is_answer(&self) -> bool {
         match self {
@@ -249,8 +248,7 @@ impl ExchangeError {
         }
     }
 
-    /// Returns the text for the peer whose request is rejected. It does not repeat the peer's own
-    /// address.
+    /// Returns the error text to send to a rejected peer, omitting the peer's own address.
     pub fn text_for_peer(&self) -> String {
         match self {
             Self::Refused { message, .. }

@@ -20,7 +20,7 @@ pub const PROTOCOL_VERSION_MAX: u8 = 5;
 
 /// The name of a node: unique in the cluster, UTF-8, 1 to 255 bytes.
 ///
-/// Clones are cheap. Names of up to 15 bytes need no heap memory.
+/// Cheap to clone. Names of up to 15 bytes are stored inline.
 ///
 /// ```
 /// use memberlist_protocol::NodeId;
@@ -50,12 +50,12 @@ impl NodeId {
         &self.0
     }
 
-    /// Returns the name as shared text, without a copy of its bytes.
+    /// Returns the name as a shared string, without copying it.
     pub fn to_eco_string(&self) -> EcoString {
         self.0.clone()
     }
 
-    /// Appends the length of the name in one byte, and then the name.
+    /// Appends the name with a one-byte length prefix.
     pub fn write(&self, out: &mut Vec<u8>) {
         // Names have at most 255 bytes.
         out.push(self.0.len() as u8);
@@ -201,7 +201,7 @@ impl Default for Versions {
     }
 }
 
-/// What a node announces about itself: name, address, meta, versions and extensions.
+/// What a node announces about itself: name, address, metadata, versions and extensions.
 ///
 /// Records are shared and immutable. A change creates a new one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -211,7 +211,8 @@ pub struct Node {
     pub id: NodeId,
     /// The address for packets and streams.
     pub addr: SocketAddr,
-    /// Bytes of the application, at most [`Config::max_meta_bytes`](crate::Config::max_meta_bytes).
+    /// Application-defined metadata, at most
+    /// [`Config::max_meta_bytes`](crate::Config::max_meta_bytes).
     pub meta: Bytes,
     /// The supported versions.
     pub versions: Versions,
@@ -229,13 +230,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a record without extensions. An IPv4 address within IPv6 is stored as IPv4.
+    /// Creates a record without extensions. An IPv4-mapped IPv6 address is stored as IPv4.
     pub fn new(id: NodeId, addr: SocketAddr, meta: Bytes, versions: Versions) -> Self {
         let extensions = Extensions::default();
         Self { id, addr: canonical(addr), meta, versions, wide_ipv4: false, extensions }
     }
 
-    /// Returns the node's zone, if it names one. See [`Config::zone`](crate::Config::zone).
+    /// Returns the node's zone, if any. See [`Config::zone`](crate::Config::zone).
     pub fn zone(&self) -> Option<&str> {
         self.extensions.zone()
     }
@@ -248,8 +249,8 @@ impl Node {
     /// Returns whether the node announces this capability. Check it before you rely on the
     /// capability.
     ///
-    /// The answer can be `false` for a while although the node has the capability, because a record
-    /// can lose its extensions on the way.
+    /// May temporarily return `false` for a node that has the capability, because extensions can be
+    /// stripped in transit.
     pub fn supports(&self, capability: Capability) -> bool {
         self.extensions.has_capability(capability)
     }
@@ -307,7 +308,7 @@ impl NodeState {
         }
     }
 
-    /// Returns the state of a number, the reverse of [`as_u8`](Self::as_u8).
+    /// Converts a wire value to a state. The inverse of [`as_u8`](Self::as_u8).
     pub fn from_u8(n: u8) -> Option<Self> {
         match n {
             0 => Some(Self::Alive),
@@ -332,9 +333,8 @@ impl fmt::Display for NodeState {
 
 /// The other end of a packet or stream.
 ///
-/// For received data, `name` is the name that the transport has verified with a certificate. For
-/// data to send, it is the member that the data is for, so that the transport can choose a server
-/// name.
+/// For incoming data, `name` is the name that the transport verified with a certificate. For
+/// outgoing data, it is the intended recipient, which lets the transport choose a server name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Peer {
     /// The peer's address.

@@ -12,14 +12,14 @@ named_enum! {
         /// A live member at another address has the name. Choose another name, or stop that
         /// process.
         NameInUse => "name-in-use",
-        /// The former process with this name or this address may still run. The join retries for a
-        /// while. If it fails, join again later.
+        /// The previous process with this name or address may still be running. The join retries
+        /// for a while; if it still fails, try again later.
         NameNotFree => "name-not-free",
         /// The node advertises the address of a live member. Set its advertise address.
         AddressInUse => "address-in-use",
         /// The peer's application rejected the node or the merge.
         Application => "not-admitted",
-        /// The node's versions or its meta do not fit this cluster.
+        /// The node's versions or metadata are incompatible with this cluster.
         Unsuitable => "unsuitable",
         /// The peer's member table is full.
         Full => "full",

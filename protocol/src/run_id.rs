@@ -4,8 +4,8 @@ use std::fmt;
 
 /// A random number that a node draws at each start.
 ///
-/// A member with another run id has restarted, and has lost its memory. Run ids do not show which
-/// run is later. Two runs have the same id by chance once in 2^32 restarts.
+/// A changed run id means that the member restarted and lost its in-memory state. Ids don't tell
+/// you which run is newer, and collide once in 2^32 restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId(pub(crate) [u8; 4]);
 

@@ -14,7 +14,8 @@
 //! suppose that one member encrypts with a key Y, and that another member has removed Y. Let `a` be
 //! the moment before the activation, and `r` the moment before the removal.
 //!
-//! - If `r` was before `a`, the other member had Y again at `a`. So that removal was already over.
+//! - If `r` was before `a`, the other member had Y again at `a`, so that removal had already
+//!   finished.
 //! - If `r` was after `a`, the first member had retired Y at `r`. Either it did not encrypt with Y
 //!   any more, or it rejected the activation, since retiring had changed the revision.
 
@@ -242,8 +243,8 @@ fn primary(keys: &[HeldKey]) -> Option<KeyId> {
 
 /// Creates requests that activate the key with the listed revisions.
 ///
-/// A member without the key gets revision 0, which no key has. So the member rejects the request if
-/// it has received the key in the meantime.
+/// A member without the key is sent the unused revision 0, so that it rejects the request if it has
+/// received the key in the meantime.
 pub fn activate<K>(key: &KeyId, table: &KeyTable) -> Requests<K> {
     with_revisions(key, table, KeyRequest::Activate)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::wire::member_state::{Entry, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-/// Changes of this node's member state that take effect together. No reader sees only some of them.
+/// An atomic batch of changes to this node's member state. Readers see all of them or none.
 ///
 /// The last change of a key counts.
 ///
@@ -58,7 +58,7 @@ impl<K: Into<String>, V: AsRef<[u8]>> FromIterator<(K, V)> for StateBatch {
     }
 }
 
-/// Why a change of this node's member state was rejected. No key has changed.
+/// The error for a rejected member state update. No keys were changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateError {

@@ -12,7 +12,7 @@ use crate::wire::member_state::{self, Entry};
 const MAX_BYTES: usize = 4096;
 /// A changed chunk below this size in bytes is joined with the next one.
 const MIN_BYTES: usize = MAX_BYTES / 4;
-/// The bytes that each entry counts beside its key and value.
+/// The per-entry overhead in bytes, counted in addition to the key and value.
 const ENTRY_BYTES: usize = 8;
 
 /// One or more entries, in the order of their keys.

@@ -25,10 +25,10 @@ const MIN_DELETED_BYTES: usize = 1024;
 /// markers are removed. A member that has missed these deletions then gets the whole map.
 const DELETED_DIVISOR: usize = 4;
 
-/// The keys and values that one member has published, at one version.
+/// A snapshot of the keys and values that a member has published.
 ///
-/// The value never changes, and clones are cheap. The default is the empty map of a member that has
-/// published nothing.
+/// Snapshots are immutable and cheap to clone. The default is empty, as for a member that hasn't
+/// published anything.
 #[derive(Clone, Default)]
 pub struct MemberState {
     version: u64,
@@ -52,8 +52,7 @@ impl MemberState {
         chunk.entries().find(|entry| entry.key == key)?.value
     }
 
-    /// Returns the value of a key as a string. Returns `None` if the key is missing, or its value
-    /// is not UTF-8.
+    /// Returns a key's value as a string, or `None` if it is missing or isn't valid UTF-8.
     pub fn get_str(&self, key: &str) -> Option<&str> {
         std::str::from_utf8(self.get(key)?).ok()
     }
@@ -68,7 +67,7 @@ impl MemberState {
         self.with_prefix("")
     }
 
-    /// Returns the keys that start with a prefix, and their values, in the order of the keys.
+    /// Iterates over the entries whose keys start with `prefix`, in key order.
     pub fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
         live_entries(self.chunks_with(prefix), prefix)
     }
@@ -89,16 +88,15 @@ impl MemberState {
         self.chunks.iter().map(|chunk| chunk.live_bytes).sum()
     }
 
-    /// Returns the number of batches that have changed the map in this run of its member.
+    /// Returns how many batches have changed the map during the member's current run.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Returns the keys with a prefix whose values differ from those of `old`, in the order of the
-    /// keys.
+    /// Iterates over the entries under a prefix that differ from `old`, in key order.
     ///
-    /// A key that only `old` has comes with `None`. If both are versions of one map, the time
-    /// depends on the changes.
+    /// Deleted keys yield `None`. For two versions of the same map, the cost depends on how much
+    /// changed.
     pub fn changes_from<'a>(
         &'a self,
         old: &'a Self,

@@ -8,9 +8,9 @@ use crate::error::Refusal;
 use crate::node::{Node, Peer};
 use crate::wire::stream::RemoteRecord;
 
-/// Decisions of the application that the state machine needs at once. Every method has a default.
+/// Synchronous hooks through which the state machine consults the application.
 ///
-/// The state machine calls the methods itself. They must return quickly and must not block.
+/// Every method has a default. They are called inline, so they must return quickly and never block.
 pub trait Application {
     /// Decides whether a node may be a member.
     ///
@@ -75,8 +75,7 @@ pub trait Application {
     /// Returns whether the first packet to a member costs a connection, as it does over QUIC and
     /// TCP.
     ///
-    /// Then most packets go to a few members, which all nodes choose alike. The state machine calls
-    /// this once.
+    /// If so, most packets go to a few partners that all nodes agree on. Called only once.
     fn needs_connections(&self) -> bool {
         false
     }
@@ -96,7 +95,7 @@ pub trait Application {
     /// Returns whether only nodes of this cluster can answer, because the caller enforces a label,
     /// a key or certificates.
     ///
-    /// Then [`check_seeds`](crate::Membership::check_seeds) also joins a seed that was replaced
+    /// If so, [`check_seeds`](crate::Membership::check_seeds) also joins a seed that was replaced
     /// under another name.
     fn identifies_cluster(&self) -> bool {
         false

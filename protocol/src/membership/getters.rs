@@ -10,8 +10,8 @@ use crate::stats::Stats;
 
 /// The numbers of running operations and waiting items.
 ///
-/// All numbers have a limit, except for those of exchanges and deferred joins. These two depend on
-/// the calls to [`join`](Membership::join).
+/// All counts are bounded, except for exchanges and deferred joins, which depend on how often you
+/// call [`join`](Membership::join).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Pending {
@@ -59,7 +59,7 @@ impl Membership {
         self.members.get(name).map(Record::to_member)
     }
 
-    /// Returns the last round trip of a direct ping, for each stored member that has answered one.
+    /// Returns the latest direct ping round-trip time for each known member that has answered one.
     pub fn round_trips(&self) -> impl Iterator<Item = (NodeId, Duration)> + '_ {
         self.members.iter().filter_map(|record| Some((record.node.id.clone(), record.rtt()?)))
     }
@@ -69,8 +69,8 @@ impl Membership {
         self.members.live()
     }
 
-    /// Returns how many members are stored, dead and left ones included. Formulas use this number
-    /// as the size of the cluster.
+    /// Returns the number of known members, including dead and left ones. This is the cluster size
+    /// used in formulas.
     pub fn known_members(&self) -> usize {
         self.members.len()
     }
@@ -92,7 +92,7 @@ impl Membership {
         &self.stats
     }
 
-    /// Returns the bytes of queued updates and user broadcasts.
+    /// Returns the total size of queued updates and user broadcasts, in bytes.
     pub fn queued_bytes(&self) -> usize {
         self.gossip.updates().bytes() + self.user.bytes()
     }

@@ -42,8 +42,8 @@ pub(crate) fn generations(fan_out: usize, n: usize) -> u32 {
 /// Returns how often a user broadcast is sent.
 ///
 /// It is sent as often as an update, but at least `ln n + 10` times, or once to each member of a
-/// smaller cluster. So one member misses it in 10,000 cases. Missed updates are repaired by delta
-/// sync or push/pull, but missed broadcasts are not.
+/// smaller cluster. That leaves a one in 10,000 chance that a member misses it. Missed updates are
+/// repaired by delta sync or push/pull, but missed broadcasts are not.
 pub(crate) fn user_broadcast_limit(update_limit: u32, n: usize) -> u32 {
     let wanted = ln(n.max(1) as f64).ceil() as u32 + 10;
     update_limit.max(others(n).min(wanted))

@@ -18,7 +18,7 @@ const PROBES_IN_WORDS: usize = 6;
 
 /// Why a member is in its state, as far as this node can observe.
 ///
-/// [`Display`](fmt::Display) writes it in words, in several lines.
+/// [`Display`](fmt::Display) formats it as a readable, multi-line report.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Explanation {
@@ -33,7 +33,7 @@ pub struct Explanation {
     pub member: Option<Member>,
     /// The stored record of a reaped member.
     pub tombstone: Option<Tombstone>,
-    /// When a packet last arrived that proves its sender, such as a ping or an answer.
+    /// When the last packet that provably came from the member arrived, such as a ping or a reply.
     pub heard: Option<Instant>,
     /// The last round trip of a direct ping by this node.
     pub rtt: Option<Duration>,
@@ -56,13 +56,12 @@ pub struct Explanation {
 pub struct SuspicionStatus {
     /// When this node began to suspect the member.
     pub began: Instant,
-    /// The suspecting members. The first one raised the suspicion, the others confirmed it
-    /// independently.
+    /// The member that raised the suspicion, followed by those that independently confirmed it.
     pub suspected_by: Vec<NodeId>,
     /// How many confirmations shorten the timeout to its minimum.
     pub confirmations_wanted: u32,
-    /// When the member is declared dead unless it refutes. This time is in the future, and each
-    /// confirmation makes it earlier.
+    /// When the member will be declared dead unless it refutes. Each confirmation brings this
+    /// forward.
     pub ends_at: Instant,
 }
 
@@ -184,7 +183,7 @@ fn write_findings(f: &mut fmt::Formatter<'_>, findings: &[Finding]) -> fmt::Resu
     findings.iter().try_for_each(|finding| writeln!(f, "  {finding}"))
 }
 
-/// The health of this node, by its own observations. [`Display`](fmt::Display) writes it in words.
+/// This node's view of its own health. [`Display`](fmt::Display) formats it as a readable report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Health {
@@ -196,9 +195,9 @@ pub struct Health {
     pub max_score: u32,
     /// The probe interval at that score.
     pub probe_interval: Duration,
-    /// The last changes of the score, newest first. 16 are stored.
+    /// The last 16 score changes, newest first.
     pub changes: Vec<HealthChange>,
-    /// The last stalls of this process, newest first. 8 are stored.
+    /// This process's last 8 stalls, newest first.
     pub stalls: Vec<Stall>,
     /// When the last readable packet arrived, from any sender.
     pub last_packet: Option<Instant>,
@@ -207,11 +206,11 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns whether the score is 0, and this node has a stable contact with its members and has
-    /// their member state.
+    /// Returns whether this node has a score of 0, stable contact with its members, and their
+    /// state.
     ///
-    /// The score alone can be 0 at a node that has lost all members, or that the others keep
-    /// declaring dead. The result is `false` in these cases:
+    /// The score alone isn't enough: it can be 0 on a node that has lost all members or keeps being
+    /// declared dead. Returns `false` in these cases:
     ///
     /// - The node is degraded.
     /// - The node is isolated, receives no packets, or has lost all its members.

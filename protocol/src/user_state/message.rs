@@ -71,8 +71,7 @@ impl Question {
 
 /// The answer to the first request.
 ///
-/// A state that follows is a separate response. So each side's state may have the full length of a
-/// body.
+/// Any state follows in a separate response, so each side's state can use the full body size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Answer {
     /// Whether the receiver of the request needs the sender's state.

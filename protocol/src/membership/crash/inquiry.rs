@@ -16,7 +16,7 @@ const ASKED: usize = 4;
 const WANTED: usize = 2;
 /// The time after which further witnesses are asked, if too few have answered.
 const ASK_AGAIN: Duration = Duration::from_millis(150);
-/// How long an inquiry waits for witnesses after its window. Then a suspicion decides.
+/// How long after its window an inquiry waits for witnesses before falling back to a suspicion.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of repeated connection attempts at the start. A process closes its sockets one after
 /// the other, so its port may be open for a moment longer than the idle stream.

@@ -10,7 +10,7 @@ use crate::membership::io::outgoing::Outgoing;
 const ANNOUNCEMENT_INTERVALS: u32 = 5;
 
 impl Membership {
-    /// Sends gossip to other zones, beside that number of packets to the own zone.
+    /// Gossips to other zones, given that `packets` packets go to the local zone.
     pub(super) fn gossip_across_zones(&mut self, packets: usize, eager: bool, now: Instant) {
         if packets == 0 || self.active_zone().is_none() {
             return;
@@ -36,8 +36,8 @@ impl Membership {
 
     /// Returns whether the next ping or ack also carries this node's announcement.
     ///
-    /// Nodes of release 0.1.0 forward announcements without the zone. So some members may lack it
-    /// as long as the cluster has members that name no zone.
+    /// Release 0.1.0 strips the zone from announcements that it forwards, so some members may be
+    /// missing it as long as the cluster has members without a zone.
     pub(crate) fn must_repeat_zone(&mut self) -> bool {
         if self.config.zone.is_empty() || self.local.has_left() {
             return false;

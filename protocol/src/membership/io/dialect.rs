@@ -31,8 +31,7 @@ impl Io {
         self.scratch.clear();
         let mut native_len = 0;
         for dialect in self.dialects() {
-            // In Go's format, a receiver cannot recognize a repeated broadcast. So only the
-            // original sender uses that format.
+            // Go's format can't deduplicate broadcasts, so only the original sender uses it.
             let is_forwarded =
                 matches!(message, Message::Broadcast(broadcast) if broadcast.hops > 0);
             if dialect == Dialect::Hashicorp && is_forwarded {

@@ -21,7 +21,8 @@ use crate::stats::DropReason;
 use crate::wire::Dialect;
 
 impl Membership {
-    /// Sends the early copy of a message. Returns `false` if the member takes none of this size.
+    /// Sends a message's early copy. Returns `false` if the member doesn't accept copies of this
+    /// size.
     #[doc(hidden)]
     pub fn send_early_copy(&mut self, to: Peer, id: [u8; 16], payload: Bytes) -> bool {
         let copy = Early { id, origin: self.local.id().as_str(), payload: &payload };

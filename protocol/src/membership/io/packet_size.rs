@@ -35,8 +35,7 @@ impl Io {
         self.largest_part_bytes().saturating_sub(missing)
     }
 
-    /// Returns the bytes that every packet has beside the outer layers and `bytes`. The stamp does
-    /// not count.
+    /// Returns the space left in any packet after the outer layers and `bytes`, ignoring the stamp.
     pub(crate) fn room_beside(&self, bytes: usize) -> usize {
         self.assured_packet_bytes.saturating_sub(bytes + self.outer_overhead - self.stamp_bytes())
     }
@@ -57,9 +56,8 @@ impl Membership {
     /// Authenticated packets carry no checksum. Both values may change at any time, and also apply
     /// to queued updates.
     ///
-    /// The caller must make sure that an announcement always fits a packet. It needs space for the
-    /// longest meta, this node's name, [`ALIVE_FIXED_BYTES`] and the outer layers. Otherwise this
-    /// node cannot refute its own death.
+    /// The caller must leave room in a packet for the maximum metadata, this node's name,
+    /// [`ALIVE_FIXED_BYTES`] and the outer layers. Otherwise, this node can't refute its own death.
     pub fn set_outer_layers(&mut self, overhead_bytes: usize, authenticate: bool) {
         self.io.outer_overhead = overhead_bytes + self.io.stamp_bytes();
         self.io.has_checksum = self.config.checksum && !authenticate;
@@ -78,7 +76,7 @@ impl Membership {
 
     /// Sets the packet size that reaches every peer, outer layers included.
     ///
-    /// Without a call, packets are filled up to the [assured size](Self::set_assured_packet_bytes).
+    /// By default, packets are filled up to the [assured size](Self::set_assured_packet_bytes).
     pub fn set_safe_packet_bytes(&mut self, bytes: usize) {
         self.io.safe_packet_bytes = bytes;
     }

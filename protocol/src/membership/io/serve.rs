@@ -86,8 +86,8 @@ impl StreamQuestion {
 pub enum StreamAnswer {
     /// Send this message.
     Send(MessageFrames),
-    /// Send these records with the application's state. Then call [`Membership::finish_push_pull`],
-    /// even if sending has failed.
+    /// Send these records with the application's state, then call [`Membership::finish_push_pull`],
+    /// even if sending failed.
     SendState {
         /// This node's state from before the merge.
         records: Vec<SnapshotRecord>,
@@ -101,8 +101,8 @@ pub enum StreamAnswer {
 impl Membership {
     /// Answers a request that a peer has sent on a stream. `dialect` is the format of the request.
     ///
-    /// A push/pull gets a busy answer unless [`has_push_pull_place`](Self::has_push_pull_place) is
-    /// true. The caller may let it wait for a place first.
+    /// A push/pull gets a busy response unless [`has_push_pull_place`](Self::has_push_pull_place)
+    /// is true. The caller may wait for a free slot first.
     pub fn answer_stream(
         &mut self,
         peer: &Peer,

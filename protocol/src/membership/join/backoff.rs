@@ -262,8 +262,8 @@ impl Membership {
     /// Ends a join with [`ExchangeError::Cancelled`], whether it is running or waiting for its next
     /// attempt.
     ///
-    /// A later answer is not merged. The call has no effect if the join has ended or its state is
-    /// being merged.
+    /// Any later response is discarded. Does nothing if the join has finished or is already
+    /// merging.
     pub fn cancel_join(&mut self, id: OperationId) {
         let peer = if let Some(join) = self.joins.deferred.remove(&id) {
             self.timers.cancel(join.timer);

@@ -31,8 +31,7 @@ use crate::node::{NodeState, Peer};
 const MAX_PINGS: usize = 8;
 
 impl Membership {
-    /// Ends the reconnects to a dead member. The member can still return by its own join. Other
-    /// members are unaffected.
+    /// Stops reconnecting to one dead member, which can still rejoin by itself.
     pub fn stop_reconnecting(&mut self, name: &str) {
         self.members.abandon(name);
     }

@@ -29,8 +29,7 @@ const CHECKING_MEMBERS: f64 = 4.0;
 /// The maximum number of addresses that one check contacts.
 const MAX_CONTACTS: usize = 3;
 
-/// The times of seed checks: often after the start, then rarely, at a total rate that does not grow
-/// with the cluster.
+/// Schedules seed checks: frequent at startup, then at a low total rate regardless of cluster size.
 #[derive(Debug)]
 pub struct SeedSchedule {
     delay: Duration,
@@ -39,7 +38,7 @@ pub struct SeedSchedule {
 }
 
 impl SeedSchedule {
-    /// The default of the interval. A split then heals within a minute.
+    /// The default interval, which heals a split within a minute.
     pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(15);
 
     /// Creates a schedule whose delays double from 1 s up to `interval`, which is limited to a day.
@@ -48,8 +47,7 @@ impl SeedSchedule {
         Self { delay: FIRST_DELAY.min(interval), interval, rng: seeded_rng(random_seed) }
     }
 
-    /// Returns the time until the next turn. It varies by a quarter, so that nodes do not act
-    /// together.
+    /// Returns the delay until the next turn, jittered by a quarter to keep nodes out of step.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.delay;
         self.delay = (delay * 2).min(self.interval);
@@ -63,8 +61,8 @@ impl SeedSchedule {
 }
 
 impl Membership {
-    /// Joins a few of the seeds that are no live members. [`SeedSchedule`] gives the times for this
-    /// call.
+    /// Joins a few seeds that aren't live members. Use [`SeedSchedule`] to decide when to call
+    /// this.
     ///
     /// Each join ends with an [`Event::JoinDone`]. A node that has left does nothing.
     pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {

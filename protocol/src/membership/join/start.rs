@@ -24,10 +24,10 @@ impl Membership {
     /// A node that has left becomes alive again when the join succeeds, unless it has left again by
     /// then.
     ///
-    /// If the seed is busy, this node joins again after the retry delay, through the seed or
-    /// through a member that the seed names. There are at most ten attempts. The last one starts at
-    /// most three [`stream_timeout`](crate::Config::stream_timeout) after the first busy answer.
-    /// The join then fails with [`ExchangeError::Busy`](crate::ExchangeError::Busy).
+    /// If the seed is busy, this node waits for the retry delay and tries the seed or a member that
+    /// it suggested. It makes at most ten attempts, starting the last within three times
+    /// [`stream_timeout`](crate::Config::stream_timeout) of the first busy response, before failing
+    /// with [`ExchangeError::Busy`](crate::ExchangeError::Busy).
     pub fn join(&mut self, seed: Peer) -> OperationId {
         self.local.begin_return();
         self.start_exchange(seed, StreamRequestKind::PushPull { join: true }, Purpose::Join)

@@ -62,9 +62,8 @@ impl LocalNode {
 impl Membership {
     /// Leaves the cluster. [`Event::BroadcastDone`] reports when the leave message has been sent.
     ///
-    /// The event comes at once if there is no other member. Further calls send nothing. While the
-    /// message is being sent, they return the same operation. Later, they return an operation that
-    /// has already ended.
+    /// The event is emitted immediately if this node is alone. Repeated calls send nothing: they
+    /// return the same operation while it is in progress, and a completed one afterwards.
     pub fn leave(&mut self, now: Instant) -> OperationId {
         // Even a repeated call cancels a return, so that no earlier join makes this node alive.
         self.local.is_returning = false;

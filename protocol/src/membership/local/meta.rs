@@ -65,13 +65,13 @@ impl LocalNode {
 impl Membership {
     /// Changes this node's meta and announces it.
     ///
-    /// [`Event::BroadcastDone`] reports when the announcement has been sent. The event comes at
-    /// once if there is no other member. It also comes at once while this node gets no answers,
-    /// and the announcement then follows when members answer again.
+    /// [`Event::BroadcastDone`] reports when the announcement has been sent. It is emitted
+    /// immediately if this node is alone, or if no member is responding, in which case the
+    /// announcement waits until they do.
     ///
     /// # Errors
-    /// Fails if the meta exceeds [`max_meta_bytes`](crate::Config::max_meta_bytes), or does not fit
-    /// a packet together with the outer layers.
+    /// Fails if the metadata exceeds [`max_meta_bytes`](crate::Config::max_meta_bytes), or does not
+    /// fit in a packet together with the outer layers.
     pub fn update_meta(&mut self, meta: Bytes, now: Instant) -> Result<OperationId, MetaError> {
         let room = self.io.room_beside(self.local.id.as_str().len() + ALIVE_FIXED_BYTES);
         let len = meta.len();
@@ -124,7 +124,7 @@ impl Membership {
 
     /// Announces the meta that this node holds back, if any.
     ///
-    /// The leave message has no meta, and replaces the announcement. So call this method before
+    /// The leave message replaces the announcement and carries no metadata, so call this before
     /// [`leave`](Self::leave), and wait until [`is_flushing_meta`](Self::is_flushing_meta) returns
     /// `false`.
     pub fn flush_meta(&mut self, now: Instant) {
@@ -137,7 +137,7 @@ impl Membership {
         self.local.meta_changes.incarnations = self.local.incarnation - lowest;
     }
 
-    /// Returns whether the meta was held back, and gossip still has an announcement of this node.
+    /// Returns whether metadata was held back and this node's announcement is still queued.
     pub fn is_flushing_meta(&self) -> bool {
         let was_held = self.local.meta_changes.hold != Hold::Never && !self.local.has_left();
         let is_queued = self.can_gossip() && self.gossip.has_update(&self.local.id);

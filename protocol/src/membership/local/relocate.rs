@@ -54,10 +54,9 @@ impl LocalNode {
 }
 
 impl Membership {
-    /// Sets a new address of this node and announces it to the cluster.
+    /// Changes this node's advertised address and announces it to the cluster.
     ///
-    /// It has no effect if the address is the current one, or is unspecified, multicast or has
-    /// port 0.
+    /// Does nothing if the address is unchanged, unspecified, multicast or has port 0.
     pub fn set_advertise_addr(&mut self, addr: SocketAddr, now: Instant) {
         self.diagnostics.note_address_found();
         let addr = canonical(addr);

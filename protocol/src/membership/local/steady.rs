@@ -22,8 +22,8 @@ use crate::membership::table::transition::is_other_run;
 use crate::node::{Node, NodeState};
 use crate::observe::Finding;
 
-/// This number of refutations within [`PERIOD`] marks a node. So its keys move at most six times in
-/// that period.
+/// A node is marked after this many refutations within [`PERIOD`], so its keys move at most six
+/// times in that period.
 const REFUTATIONS: usize = 3;
 const PERIOD: Duration = Duration::from_secs(600);
 /// This time without a refutation clears the mark.

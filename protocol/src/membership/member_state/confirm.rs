@@ -54,8 +54,8 @@ impl Membership {
             Some(Box::new(Confirming { version, waiting, ends_at: now + timeout }));
     }
 
-    /// Returns whether the [confirmation](Self::begin_state_confirmation) has ended. If not, asks
-    /// the members.
+    /// Returns whether the [confirmation](Self::begin_state_confirmation) is complete, and queries
+    /// the members if not.
     ///
     /// Call it repeatedly until it returns `true`, which takes at most `stream_timeout`. A member
     /// that does not answer within a probe interval is skipped.

@@ -12,8 +12,8 @@ use crate::observe::Finding;
 use crate::run_id::RunId;
 use crate::wire::member_state::{Compare, Head};
 
-/// A joiner waits for this many comparisons beside the one with its seed. They start without a
-/// delay.
+/// How many comparisons a joiner waits for, excluding the one with its seed. They start
+/// immediately.
 const FIRST_COMPARISONS: u32 = 3;
 /// After this time without progress, a node settles without the missing maps, and reports them. The
 /// time is half of a minute, because a node may find a difference only with a later ping.
@@ -73,8 +73,8 @@ impl Membership {
 
     /// Sends a random member notices of the versions that do not arrive.
     ///
-    /// Nodes that lack the same map have equal digests, and gossip forwards only what has arrived.
-    /// So without these notices, most nodes behind a firewall would not report the map.
+    /// Without these notices, most nodes behind a firewall wouldn't report the map: nodes that lack
+    /// the same map have equal digests, and gossip only forwards what has arrived.
     pub(super) fn show_missing_maps(&mut self) {
         if self.member_states.pulls.wants.is_empty() {
             return;

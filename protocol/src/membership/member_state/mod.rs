@@ -62,8 +62,8 @@ use crate::stats::DropReason;
 use crate::wire::Dialect;
 use crate::wire::member_state::{self, Delta, Head};
 
-/// The number of retired copies whose versions are stored, beside one for each member. Above that,
-/// the oldest version is removed, and its map can return at an older version.
+/// How many retired versions to remember, in addition to one per member. Beyond that, the oldest is
+/// evicted, and its map can return at an older version.
 const MAX_RETIRED: usize = 1024;
 /// A map within its limit has fewer entries than this, including its deleted keys.
 const MAX_ENTRIES: usize = MemberState::MAX_BYTES / 4;
@@ -125,8 +125,8 @@ impl Membership {
     /// After a leave, the change is stored for a later join.
     ///
     /// # Errors
-    /// Fails if a limit is exceeded, or this node uses only HashiCorp's format. Then nothing
-    /// changes.
+    /// Fails without changing anything if a limit is exceeded or this node only uses HashiCorp's
+    /// format.
     pub fn update_state(&mut self, batch: &StateBatch, now: Instant) -> Result<(), StateError> {
         if !self.config.wire_format.reads(Dialect::Native) {
             return Err(StateError::WireFormat);
@@ -177,8 +177,8 @@ impl Membership {
     /// Applies received deltas in order, and passes each head with its effect to `note`. Malformed
     /// bytes end the list.
     ///
-    /// So does a second delta for one member. Each version waits in an event, so many small deltas
-    /// could use much memory.
+    /// The same goes for a second delta for one member. Each version waits in an event, so many
+    /// small deltas could use a lot of memory.
     fn apply_deltas<'a>(
         &mut self,
         bytes: &'a [u8],

@@ -24,7 +24,7 @@ use crate::wire::member_state::{self, Compare, Head, LargeChanges, Pull, ShortDi
 /// while changes spread.
 const FREE_ATTEMPTS: u32 = 3;
 const BACKOFF: Doubling = Doubling(6);
-/// The maximum number of wants, beside one for each member.
+/// The maximum number of wants, in addition to one per member.
 const MAX_WANTS: usize = 256;
 /// A comparison with a random member is planned only while fewer comparisons than this run.
 const MAX_RANDOM_COMPARISONS: usize = 4;
@@ -68,8 +68,7 @@ pub(super) struct Pulls {
     pub(super) changed_at: Option<Instant>,
     /// The number of comparisons since a map last changed.
     ineffective: u32,
-    /// No pull for large changes starts beside another one before this time. Slow answers make it
-    /// later.
+    /// Large pulls must not overlap until this time, which slow responses push back.
     pub(super) single_large_until: Option<Instant>,
     /// No pull for rejected changes starts before this time.
     pub(super) retry_rejected_at: Option<Instant>,
@@ -105,8 +104,8 @@ impl Membership {
         self.note_own_digest();
         let urgent_at = now + self.maps_gossip_time();
         let pulls = &mut self.member_states.pulls;
-        // While members write, digests differ anyway, and hide a missed change. So the comparisons
-        // must continue.
+        // Keep comparing: while members write, digests differ anyway, which can hide a missed
+        // change.
         if pulls.backoff_until.is_some() && pulls.hints.iter().next().is_some() {
             self.arm_pull(now);
         }
@@ -170,8 +169,8 @@ impl Membership {
             if loading.seed.as_ref() == Some(source) {
                 loading.seed = None;
             }
-            // While this node rejects a change, comparisons with members that have the change stay
-            // without effect. So their backoff continues.
+            // Keep backing off while this node rejects a change, since comparing with members that
+            // have it achieves nothing.
             if !pulls.is_full() {
                 pulls.end_backoff();
             }
@@ -243,8 +242,8 @@ impl Membership {
             }
         }
 
-        // If several members have changes, this one may have further ones too. A pull that starts
-        // beside a large one asks only for its own maps, so that its answer stays small.
+        // If several members have changes, this one may have further ones too. A pull that overlaps
+        // a large one asks only for its own maps, so that its response stays small.
         let may_have_more = reason == Reason::Notice && allows_large && has_other_sources;
         let may_list_all = self.member_states.pulls.next_full_list(gossip_time, now) <= now;
         let wants_all = reason == Reason::Digest || may_have_more && may_list_all;
@@ -486,8 +485,8 @@ impl Membership {
         let mut is_incomplete = false;
         for head in missing {
             if self.is_unwanted(head) {
-                // The packet with the record may be lost, as it is if its stamp names the former
-                // run. So the map of a live member is not skipped, and the next pull tries again.
+                // The packet with the record may be lost, for example if it is stamped for the
+                // previous run. Don't skip a live member's map, so that the next pull tries again.
                 if !self.show_other_run(head.member, now) {
                     self.member_states.store.skip(head, MAX_RETIRED + self.members.len(), now);
                 }

@@ -57,8 +57,8 @@ struct Plan<'a> {
 }
 
 impl Pulls {
-    /// Returns when a pull may start beside the running ones that `counts` accepts. `None` if
-    /// `most` of them run.
+    /// Returns when a pull may overlap the running ones that match `counts`, or `None` if `most` of
+    /// them are already running.
     fn start_beside(
         &self,
         counts: impl Fn(&Running) -> bool,
@@ -180,8 +180,8 @@ impl Membership {
         }
         let w = self.maps_gossip_time();
         let has_room = pulls.has_room_for_large();
-        // A member can serve a small change beside a large one. A lost host gets no more than these
-        // two pulls.
+        // A member can serve a small change alongside a large one. A lost host gets no more than
+        // these two pulls.
         let is_free = |source: &NodeId, allows_large: bool| {
             let is_same = |it: &Running| it.source == *source && it.allows_large == allows_large;
             self.can_serve_maps(source) && !pulls.running.iter().any(is_same)
@@ -232,7 +232,7 @@ impl Membership {
             })
         });
 
-        // Of equal plans, the oldest hint wins. So each member gets its turn.
+        // Ties go to the oldest hint, so that no member is starved.
         wanted.chain(compared).min_by_key(|plan| (plan.at, plan.urgent_at, plan.reason))
     }
 

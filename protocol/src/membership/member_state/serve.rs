@@ -19,7 +19,7 @@ use crate::sorted::sort_by_key;
 use crate::stats::DropReason;
 use crate::wire::member_state::{self, Delta, Head, LargeChanges, Pull};
 
-/// An answer gets no further map once it has this many bytes. So no pull occupies a node for long.
+/// No more maps are added once a response has this many bytes, so a pull can't tie up a node.
 const ANSWER_BYTES: usize = 1 << 20;
 /// The changes of one map are large if they have more bytes than this.
 const SMALL_BYTES: usize = 8 << 10;
@@ -27,7 +27,7 @@ const SMALL_BYTES: usize = 8 << 10;
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// The bytes that a node serves in one period. Further pulls are rejected.
 const MAX_WORK: u32 = 64 << 20;
-/// The bytes that each pull counts beside its request and its answer.
+/// The fixed cost charged per pull, in bytes, on top of its request and response.
 const WORK_PER_PULL: usize = 64 << 10;
 
 /// A map with changes that the client lacks.

@@ -72,8 +72,8 @@ impl Selector<'_> {
             let is_new = record.id != *id && !names.contains(&record.id);
             record.state().is_live() && is_new && reads(record) && is_in(zone, record)
         };
-        // Until a join burst has settled, the partners form no ring. Then each open connection gets
-        // the broadcast.
+        // The partners don't form a ring until a join burst settles, so meanwhile use every open
+        // connection.
         let fanout = if self.is_stable() { config.gossip_nodes } else { usize::MAX };
         chosen.extend(if self.has_mesh() {
             self.gossip_partners(fanout, is_other)

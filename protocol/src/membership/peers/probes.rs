@@ -17,8 +17,7 @@ const CROSSING_PROBES: f64 = 0.1;
 /// The number of probe intervals after a failed probe into another zone in which all members are
 /// probed equally often.
 const ALARM_INTERVALS: u32 = 10;
-/// A smaller zone has too few members to probe itself. So its members probe, and are probed, as
-/// without zones.
+/// A smaller zone can't probe itself, so probes to and from its members ignore zones.
 const MIN_PROBING_MEMBERS: usize = 3;
 
 /// The probabilities with which the round robin probes a member of another zone.
@@ -108,9 +107,8 @@ impl Selector<'_> {
 
     /// Moves on to the next live member of the ring, and returns its position.
     ///
-    /// At the end of the ring, this reaps dead members, shuffles the ring, and starts again. So
-    /// even in a cluster of two, a probe starts at every tick. Returns `None` if no other member is
-    /// live.
+    /// At the end of the ring, this reaps dead members, shuffles the ring, and starts again, so
+    /// even a two-member cluster probes on every tick. Returns `None` if no other member is live.
     fn next_in_table(&mut self, reap: Reap<'_>) -> Option<usize> {
         let mut has_restarted = false;
         let own_zone = self.zone_of(self.id);

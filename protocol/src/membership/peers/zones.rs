@@ -35,7 +35,7 @@ impl Selector<'_> {
         receivers
     }
 
-    /// Chooses receivers of forwarded updates, beside that number of packets to the own zone.
+    /// Chooses receivers for forwarded updates, given that `packets` packets go to the local zone.
     pub(crate) fn gossip_across_zones(&mut self, packets: usize) -> Vec<usize> {
         let Some(own) = self.zone else { return Vec::new() };
         let (others, _) = self.forwarding_zones(own);
@@ -111,7 +111,7 @@ impl Selector<'_> {
         })
     }
 
-    /// Returns the zones to which this node forwards, and for how many zones each of them stands.
+    /// Returns the zones that this node forwards to, and how many zones each one represents.
     ///
     /// With a mesh, these are the zones of the partners. Other members have partners in the
     /// remaining zones.
@@ -132,8 +132,8 @@ impl Selector<'_> {
 
     /// Returns the members of the probe ring that must get each broadcast.
     ///
-    /// A member without a zone does not forward along the ring of a zone. So the whole probe ring
-    /// replaces these rings.
+    /// Members without a zone don't forward along per-zone rings, so this uses the whole probe
+    /// ring.
     pub(super) fn successors_in_any_zone(&mut self, count: usize) -> Vec<usize> {
         let zones = self.members.zones();
         let with_zone: usize = zones.with_live().map(|zone| zones.live(zone)).sum();

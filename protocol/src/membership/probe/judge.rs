@@ -46,14 +46,14 @@ pub(super) enum Verdict {
 /// Returns the verdict, and the change of this node's health score.
 pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     let caution = u32::from(silence.had_false_alarm);
-    // A flapping link can lose all packets of any number of probes in a row, and carry other
-    // answers in between. So no number of such probes is enough for a suspicion.
+    // A flapping link can drop any number of consecutive probes while delivering other replies, so
+    // such probes never justify a suspicion.
     let all_relays_are_silent = silence.silent_relays == silence.relays;
     let blames_own_link = silence.has_bad_link && !silence.has_contact && all_relays_are_silent;
     let needed = match silence {
         Silence { can_repeat: false, .. } => 1,
         Silence { silent_relays: 1.., had_answer: true, .. } if blames_own_link => u32::MAX,
-        // A silent relay beside other answers shows packet loss, which may explain the silence.
+        // If one relay times out while other replies arrive, packet loss may explain the silence.
         Silence { silent_relays: 1.., had_answer: true, .. } => {
             PROBES_IF_LOSSY + silence.health_score + caution
         }

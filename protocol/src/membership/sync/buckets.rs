@@ -59,9 +59,8 @@ impl Membership {
     /// Compares a peer's listing with this node's members. `shown` has the bucket digests that this
     /// node sent to the peer.
     ///
-    /// Two members of one bucket may have the same mark. They are then matched by their order,
-    /// which can be wrong. So this sync may send too many or too few records, and the next one
-    /// corrects that.
+    /// Members with the same bucket and mark are matched by order. If that guess is wrong, this
+    /// sync sends too many or too few records, and the next one corrects it.
     pub(super) fn difference(&self, listing: &Listing, shown: &[u16]) -> Difference {
         let listed: SortedMap<u16, &[Mark]> =
             listing.buckets.iter().map(|(bucket, marks)| (*bucket, marks.as_slice())).collect();
@@ -108,9 +107,8 @@ impl Membership {
                 && shown.get(usize::from(bucket))
                     == Some(&self.digest_of(listing.partitioning, ours))
             {
-                // The digests of the bucket differ, and the bucket has not changed here since. But
-                // the marks and the 8 bits of the incarnations are equal. So some incarnation
-                // differs by a multiple of 256.
+                // The bucket's digests differ and it hasn't changed here since, yet the marks and
+                // the 8 incarnation bits match. Some incarnation must differ by a multiple of 256.
                 difference.records.extend(ours.iter().map(|(_, at)| self.snapshot(*at)));
             }
         }

@@ -246,9 +246,9 @@ impl Membership {
 
     /// Applies one record of a state.
     ///
-    /// A death counts only as a suspicion, so that the member can refute. So does a leave message
-    /// if the member is alive at another address here, and no run id shows whether it comes from an
-    /// earlier run. Go accepts it.
+    /// A death counts only as a suspicion, so that the member can refute. The same goes for a leave
+    /// message if the member is alive at another address here, and no run id shows whether it comes
+    /// from an earlier run. Go accepts it.
     pub(crate) fn merge_record(&mut self, record: &RemoteRecord, now: Instant) {
         let node = record.node.id.as_str();
         let incarnation = record.incarnation;

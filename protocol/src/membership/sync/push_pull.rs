@@ -144,8 +144,8 @@ impl Membership {
 
     /// Returns whether a peer expects another node at this node's address.
     ///
-    /// The records list another live member at this address, and do not list this node. So the peer
-    /// may belong to another cluster.
+    /// If the records omit this node and list another live member at its address, the peer may
+    /// belong to another cluster.
     pub(super) fn is_for_another(&self, records: &[RemoteRecord]) -> bool {
         let own = &self.own_record().node;
         let another = |record: &RemoteRecord| {

@@ -199,8 +199,8 @@ fn reports_count_only_from_witnesses_that_were_asked() {
     one.receive(other, &[check(CrashStep::Alive, crashed)]);
     one.advance(ms(400));
     assert!(requests(&mut one).is_empty());
-    // More witnesses are asked every 150 ms, for two seconds after the window. Then ordinary probes
-    // decide.
+    // More witnesses are asked every 150 ms, for two seconds after the window, before ordinary
+    // probes take over.
     assert_eq!(asked(&mut one).len(), 3 * 4);
     one.advance(secs(3));
     assert_eq!(one.machine.stats().crash_inquiries_ended, 1);
@@ -399,7 +399,7 @@ fn a_last_connection_without_an_answer_proves_nothing() {
             one.machine.handle_stream_response(request.id, StreamResponse::Failed(error), one.now);
         }
     }
-    // It is repeated for two seconds. Then ordinary probes decide.
+    // It is repeated for two seconds, before ordinary probes take over.
     assert!(attempts > 5, "{attempts}");
     let stats = one.machine.stats();
     assert_eq!((stats.crashes_declared, stats.crash_inquiries_ended), (0, 1));

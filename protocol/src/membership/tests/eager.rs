@@ -100,8 +100,8 @@ fn without_a_spacing_only_ticks_carry_updates() {
     assert!((1..=2).contains(&times.len()), "{times:?}");
 }
 
-/// A member produces updates without a pause. Beside the packets of gossip ticks, eager rounds send
-/// no more than their budget.
+/// A member produces updates continuously. On top of the gossip ticks, eager rounds send no more
+/// than their budget.
 #[test]
 fn a_burst_of_updates_costs_no_more_than_the_bound() {
     let bytes_of = |config: Config, seconds: u32| {

@@ -32,7 +32,7 @@ fn probes_get_more_time_on_an_overloaded_host() {
     assert!(longest > longer && longest <= timeout + secs(2), "{longest:?}");
 }
 
-/// The answer arrives while the process stands still, or soon after.
+/// The answer arrives while the process is stalled, or soon after.
 #[test]
 fn a_probe_that_was_interrupted_by_a_stall_can_still_be_answered() {
     let mut one = SingleNode::with_members(quiet(), 4);

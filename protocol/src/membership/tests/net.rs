@@ -407,7 +407,7 @@ impl Net {
             }
         }
         while let Some(request) = self.hosts[i].machine.poll_stream_request() {
-            // These hosts never report the end of an idle stream. So ordinary probes find every
+            // These hosts never report the end of an idle stream, so ordinary probes find every
             // crash.
             if request.kind == StreamRequestKind::Watch {
                 continue;

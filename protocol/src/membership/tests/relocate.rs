@@ -67,7 +67,7 @@ fn a_node_takes_its_name_back() {
     victim.receive(2, &[claim]);
     let own = victim.machine.own();
     assert_eq!((own.addr(), own.incarnation), (addr(0), 6));
-    // `n1` stands for the node itself, because every node of these tests has the name `n0`.
+    // `n1` represents the node itself, because every node in these tests is named `n0`.
     moved(&mut member, "n1", 5, &[addr(1)]);
     assert_eq!(member.machine.member("n1").unwrap().addr(), new_addr());
     let back = Message::announcement(alive("n1", 1, 6), own.node.extensions.as_bytes());

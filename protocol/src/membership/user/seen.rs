@@ -111,7 +111,7 @@ impl SeenBroadcasts {
     }
 
     /// Searches the origins for former members. The next search is due when the number of origins
-    /// has doubled. So on average, the cost for each new origin is constant.
+    /// has doubled, so the amortized cost per new origin is constant.
     fn remove_former_members(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.non_members = self.origins.keys().filter(|id| !is_member(id)).cloned().collect();
         self.limit_non_members(is_member);

@@ -48,7 +48,7 @@ pub struct Reader<'a> {
 /// The encoding of a struct.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Container {
-    /// Nil, which stands for zero values.
+    /// Nil, which decodes as the zero value.
     Nil,
     /// A map with this number of entries.
     Map(u32),

@@ -70,7 +70,7 @@ pub(crate) struct MessageReader {
     read: usize,
     /// The bytes that must have arrived before the next object is read.
     needs: usize,
-    /// Whether the message was compressed. Then it has arrived completely.
+    /// Whether the message was compressed, in which case all of it has arrived.
     inflated: bool,
     permission: Permission,
     next: Next,

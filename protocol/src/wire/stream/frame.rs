@@ -12,9 +12,9 @@ const PREAMBLE_BYTES: usize = 2;
 
 /// Takes bytes as they arrive, and returns whole payloads.
 ///
-/// After each [`push`](Self::push), call [`next_frame`](Self::next_frame) until it returns `None`.
-/// Then at most [`StreamLimits::max_frame_bytes`] and a header remain in memory. After an error the
-/// stream is lost: further bytes are ignored, and each call returns the error again.
+/// After each [`push`](Self::push), call [`next_frame`](Self::next_frame) until it returns `None`,
+/// which leaves at most [`StreamLimits::max_frame_bytes`] and a header in memory. Errors are fatal:
+/// further bytes are ignored, and each call returns the error again.
 #[derive(Debug)]
 pub struct FrameReader {
     max_frame_bytes: usize,

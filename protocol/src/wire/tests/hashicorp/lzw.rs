@@ -221,7 +221,7 @@ fn a_bomb_costs_no_more_than_its_limit() {
     let bytes = encoded(&vec![0; 10_000_000]);
     let mut out = Vec::new();
     assert!(decode(&bytes, 65_507, &mut out).is_err());
-    // One code stands for fewer than 4,096 bytes.
+    // One code expands to fewer than 4,096 bytes.
     assert!(out.capacity() <= 2 * (65_507 + 4096), "{}", out.capacity());
 }
 

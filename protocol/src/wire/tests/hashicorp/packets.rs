@@ -15,7 +15,7 @@ fn nack(sequence: u32) -> Vec<u8> {
     part(&Message::Nack(Nack { sequence }))
 }
 
-/// Returns the number of bytes of a packet beside its parts.
+/// Returns a packet's size in bytes, excluding its parts.
 fn overhead(parts: usize, checksum: bool) -> usize {
     let compound = if parts > 1 { 2 + 2 * parts } else { 0 };
     compound + if checksum { 5 } else { 0 }
