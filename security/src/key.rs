@@ -93,6 +93,15 @@ impl KeySize {
 ///
 /// The bytes live on the heap, so moving a key doesn't leave a copy behind. Each clone zeroes its
 /// own copy.
+///
+/// ```
+/// use memberlist_security::{KeySize, SecretKey};
+///
+/// let key = SecretKey::generate(KeySize::Bits256)?;
+/// let parsed = SecretKey::from_base64(&key.to_base64())?;
+/// assert_eq!(parsed.fingerprint(), key.fingerprint());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct SecretKey {
     bytes: Box<[u8]>,

@@ -310,6 +310,22 @@ struct Shared {
 /// never block each other.
 ///
 /// A removed key is zeroed once the last message using it has been processed.
+///
+/// ```
+/// use memberlist_security::{KeySize, Keyring, SecretKey};
+///
+/// let keyring = Keyring::new(SecretKey::generate(KeySize::Bits256)?);
+/// let old = keyring.primary();
+/// let key = SecretKey::generate(KeySize::Bits256)?;
+/// let new = key.fingerprint();
+///
+/// // In a cluster, finish each step on every member before starting the next.
+/// keyring.install(key)?;
+/// keyring.activate(&new)?;
+/// keyring.remove(&old)?;
+/// assert_eq!(keyring.primary(), new);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Keyring {
     shared: Arc<Shared>,

@@ -8,8 +8,8 @@ use memberlist_transport::canonical_addr;
 
 use crate::BindError;
 
-/// The minimum of [`NetConfig::max_packet_bytes`]. Every IPv4 host must accept 576 bytes; this is
-/// that size without the largest IP and UDP headers.
+/// The lowest valid [`NetConfig::max_packet_bytes`]: the 576 bytes that every IPv4 host must
+/// accept, minus the largest IP and UDP headers.
 const MIN_PACKET_BYTES: usize = 508;
 
 /// The maximum of [`NetConfig::max_packet_bytes`]: the largest UDP payload over IPv4.

@@ -261,9 +261,8 @@ impl Shared {
             Ok((link, peer))
         };
 
-        // While the dial is late, connections without a proof carry the packets. The loop includes
-        // those that the peer opens meanwhile. The delay is fixed, since this way costs no
-        // handshake.
+        // While the dial is overdue, fall back to unproven connections, including any that the peer
+        // opens meanwhile. The delay is fixed, since falling back doesn't cost a handshake.
         let falling_back = async {
             loop {
                 sleep(FALLBACK_DELAY).await;
@@ -302,8 +301,8 @@ impl Shared {
             pin!(async { Ok(self.connect_with_retries(to, name, Purpose::Stream).await?.0) });
         let Some(conn) = route.filter(|conn| !conn.peer.dialled) else { return dial.await };
 
-        // The request starts first if the peer has proved itself and answers, and otherwise the
-        // dial does. The other way follows after an error or a delay.
+        // Try the request first if the peer is proven and responsive, and the dial otherwise. Start
+        // the other after an error or a delay.
         let mut request = pin!(self.request_stream(&conn));
         if conn.is_proven() && !conn.is_unanswered() {
             if let Some(requested) = unless_late(&conn, within, &mut request).await {

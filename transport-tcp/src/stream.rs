@@ -130,10 +130,10 @@ impl TcpLink {
         Self { trust: Trust::of(&link, certificates), link, is_idle: false }
     }
 
-    /// Makes reads return the end of the stream if the peer's process exits.
+    /// Makes reads return EOF rather than an error when the peer's process exits.
     ///
-    /// Its kernel then closes the connection, but nobody sends `close_notify`. For data, such an
-    /// end is an error, since somebody may have cut the connection.
+    /// The kernel closes the connection without a `close_notify`. On a data stream that is an
+    /// error, because it could be a truncation attack.
     pub(crate) fn into_idle(self) -> Self {
         Self { is_idle: true, ..self }
     }

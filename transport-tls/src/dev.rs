@@ -27,8 +27,7 @@ const VALIDITY_MARGIN: Duration = Duration::from_secs(3600);
 
 /// A certificate authority for one cluster, for development and tests.
 ///
-/// Its private key is unprotected, both in memory and in any file you save it to. Use a secured CA
-/// in production.
+/// Its private key is held in memory, and on disk if you save it. Use a protected CA in production.
 ///
 /// ```
 /// # #[cfg(feature = "dev-certs")] {

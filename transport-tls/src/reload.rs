@@ -292,8 +292,8 @@ impl Reloader {
 
     /// Returns the state of the certificates, or `None` without TLS.
     pub fn status(&self) -> Option<CertificateStatus> {
-        // The lock comes first. Otherwise a reload could clear the state in between, and the check
-        // of the old certificate would be stored for the new one.
+        // Take the lock first, or a concurrent reload could clear the state and we would store the
+        // old certificate's result for the new one.
         let mut state = lock(&self.0.state);
         let tls = self.current()?;
         let mut status = CertificateStatus::default();

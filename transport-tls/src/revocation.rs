@@ -52,9 +52,9 @@ impl Revocations {
                 )
             })?;
 
-            // CAs can share a subject, so only the signature shows the CA of a list. A list is
-            // damaged if it names a known key without its signature, or if its algorithm is not
-            // supported.
+            // CAs can share a subject, so only the signature identifies a list's CA. A list is
+            // damaged if it claims a known key that didn't sign it, or uses an unsupported
+            // algorithm.
             let mut is_known = false;
             let mut is_damaged = false;
             for ca in known.iter().filter(|ca| ca.subject == parsed.issuer()) {

@@ -20,8 +20,8 @@ const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 /// The interval at which a call asks again for a thread that the system has refused.
 const THREAD_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The place of the last job that timed out in tokio's queue. While that place exists, further
-/// calls avoid the queue, so that abandoned places do not add up.
+/// The queue entry of the last job that timed out waiting for tokio's pool. Later calls skip the
+/// queue while it is there, so that abandoned entries don't pile up.
 static ABANDONED_PLACE: Mutex<Weak<()>> = Mutex::new(Weak::new());
 
 /// Returns whether the runtime's clock is paused.
@@ -117,9 +117,10 @@ impl Job {
         }
     }
 
-    /// Queues the job for tokio's threads. The returned place exists while the job is queued.
+    /// Queues the job on tokio's blocking pool, and returns a marker that is live while it is
+    /// queued.
     ///
-    /// Returns `None` if tokio has no such thread, and the system refuses one. tokio panics then.
+    /// Returns `None` if tokio panics because the pool is empty and the OS can't spawn a thread.
     fn enqueue(&self) -> Option<Weak<()>> {
         let job = self.clone();
         let place = Arc::new(());

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Defines a struct of counts and a struct of [`Counter`]s.
+/// Defines a statistics struct, and a matching struct of live [`Counter`]s.
 ///
-/// The first has public fields, and lists them by name with `counts`. The second has a method
-/// `snapshot` that returns the first.
+/// The statistics struct has public fields, which its `counts` method lists by name. Call
+/// `snapshot` on the live struct to get one.
 ///
 /// ```
 /// memberlist_transport::counters! {

@@ -92,8 +92,8 @@ impl Drop for HandshakeSlot {
     }
 }
 
-/// Returns the source for the limits. This is an IPv4 address, or the /64 network of an IPv6
-/// address, since one host may use all addresses of such a network.
+/// Returns the key for per-source limits: the IPv4 address, or the IPv6 /64 network, since one host
+/// may use a whole /64.
 fn source_of(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => ip,

@@ -27,8 +27,8 @@ use crate::pool::Dialling;
 const RESTART_AFTER: Duration = Duration::from_millis(1500);
 /// The age, in initial round trips, at which QUIC repeats a first packet for the first time.
 const REPEAT_ROUND_TRIPS: u32 = 3;
-/// The age, in initial round trips, at which QUIC repeats a first packet for the second time. Until
-/// then, a further caller needs no handshake of its own.
+/// The age, in initial round trips, at which QUIC retransmits its first packet for the second time.
+/// Until then, new callers share the existing handshake.
 const YOUNG_ROUND_TRIPS: u32 = 9;
 /// An initial round trip with which QUIC repeats nothing for 30 s. The peer's first answer replaces
 /// it.
