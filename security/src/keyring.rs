@@ -341,7 +341,8 @@ impl Keyring {
     /// ignored.
     ///
     /// # Errors
-    /// Returns [`KeyringError::Full`] if there are more than [`MAX_KEYS`].
+    /// - [`KeyringError::Full`] if there are more than [`MAX_KEYS`].
+    /// - [`KeyringError::FingerprintTaken`] if two different keys have the same fingerprint.
     pub fn with_keys(
         primary: SecretKey,
         others: impl IntoIterator<Item = SecretKey>,
@@ -406,7 +407,8 @@ impl Keyring {
     /// `false`.
     ///
     /// # Errors
-    /// Returns [`KeyringError::Full`] if the keyring already holds [`MAX_KEYS`] keys.
+    /// - [`KeyringError::Full`] if the keyring already holds [`MAX_KEYS`] keys.
+    /// - [`KeyringError::FingerprintTaken`] if a different key has the same fingerprint.
     pub fn install(&self, key: SecretKey) -> Result<bool, KeyringError> {
         // The key is prepared before the lock is taken, since this takes some time.
         let entry = Entry::new(key);

@@ -10,7 +10,7 @@ use crate::printable::Shown;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum AddressFault {
-    /// A peer advertises the address of this node.
+    /// A peer advertises this node's address.
     Own {
         /// The peer.
         peer: NodeId,
@@ -24,38 +24,38 @@ pub enum AddressFault {
         /// Its address.
         addr: SocketAddr,
     },
-    /// This node's machine no longer has the address that this node is bound to.
+    /// The host no longer has the address that this node is bound to.
     Lost {
         /// The address.
         addr: SocketAddr,
     },
-    /// This node advertises a loopback address, and has a member on another host.
+    /// This node advertises a loopback address, although a member is on another host.
     OwnLoopback {
         /// The address of this node.
         addr: SocketAddr,
         /// The member.
         member: NodeId,
     },
-    /// Another member answers at the address.
+    /// A different member responds at the address.
     Taken {
         /// The address.
         addr: SocketAddr,
         /// That member, if its name is known.
         by: Option<NodeId>,
     },
-    /// The member's packets come from another address than the advertised one, and it does not
-    /// answer at the advertised one.
+    /// The member doesn't respond at its advertised address, and its packets come from a different
+    /// one.
     Translated {
         /// The advertised address.
         addr: SocketAddr,
-        /// The address from which its packets come.
+        /// The packets' source address.
         from: SocketAddr,
     },
-    /// The member's answers come from another port than the advertised one.
+    /// The member replies from a different port than it advertises.
     Port {
         /// The advertised address.
         addr: SocketAddr,
-        /// The port from which the answers come.
+        /// The replies' source port.
         from: u16,
     },
     /// Two running members advertise one address, and packets reach either of them.
@@ -65,8 +65,7 @@ pub enum AddressFault {
         /// The members.
         members: [NodeId; 2],
     },
-    /// Another node answers at the address of a seed, and nothing shows that it belongs to this
-    /// cluster.
+    /// A different node now responds at a seed's address, and it may not belong to this cluster.
     ReplacedSeed {
         /// The address of the seed.
         addr: SocketAddr,

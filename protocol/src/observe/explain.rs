@@ -35,22 +35,22 @@ pub struct Explanation {
     pub tombstone: Option<Tombstone>,
     /// When the last packet that provably came from the member arrived, such as a ping or a reply.
     pub heard: Option<Instant>,
-    /// The last round trip of a direct ping by this node.
+    /// The round-trip time of the last direct ping.
     pub rtt: Option<Duration>,
     /// This node's probes of the member, newest first. The last 128 probes of all members are
     /// stored.
     pub probes: Vec<ProbeRecord>,
     /// The last stream between the member and this node, if it is still stored.
     pub stream: Option<StreamRecord>,
-    /// The suspicion that is running.
+    /// The active suspicion, if any.
     pub suspicion: Option<SuspicionStatus>,
     /// The earliest time at which a dead or left member is reaped. This time is in the future.
     pub forgotten_at: Option<Instant>,
-    /// The conclusions, the most important one first.
+    /// The findings, most important first.
     pub findings: Vec<Finding>,
 }
 
-/// A suspicion that is running.
+/// An active suspicion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SuspicionStatus {

@@ -9,124 +9,123 @@ use super::history::Span;
 use crate::node::NodeId;
 use crate::printable::Shown;
 
-/// A conclusion, with its evidence. Durations count back from the time of the request.
+/// A diagnosis and its evidence. Ages are relative to when the report was requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Finding {
-    /// This node is cut off: its probes get no packet in answer, and no packet arrives from any
-    /// member.
+    /// This node appears to be cut off: its pings go unanswered, and it receives no packets from
+    /// any member.
     NothingArrives {
         /// How long ago the last packet arrived. `None` if no packet has ever arrived.
         last: Option<Duration>,
     },
-    /// This node is cut off, or the member is down. Its probes get no packet in answer, and no
-    /// packet arrives from any member, but only one member was probed.
+    /// This node receives no packets, but has probed only one member, so it can't tell whether it
+    /// is cut off or that member is down.
     OnlyOneAsked {
         /// The member that was probed.
         node: NodeId,
         /// How long ago the last packet arrived. `None` if no packet has ever arrived.
         last: Option<Duration>,
     },
-    /// This process was stalled during the probe, and could not process answers.
+    /// This process stalled during the probe, so it couldn't handle replies.
     StoodStill {
         /// How long the stall lasted.
         late: Duration,
         /// How long ago it ended.
         ago: Duration,
     },
-    /// The member's packets arrive, but the member answers none of this node's packets. The route
-    /// to the member is cut, but the route back is not.
+    /// The link works in only one direction: the member's packets arrive, but it doesn't respond to
+    /// this node's.
     OneWay {
         /// How long ago its last packet arrived.
         heard: Duration,
     },
-    /// The member answers, but only after the normal probe interval.
+    /// The member responds, but takes longer than the normal probe interval.
     AnswersLate {
-        /// How long the answer took.
+        /// The response time.
         after: Duration,
     },
-    /// A relay reaches the member. Packets between this node and the member are lost.
+    /// The member is reachable through a relay, but direct packets are lost.
     OnlyThroughRelays {
         /// The relay.
         by: String,
     },
-    /// The member answers over streams only. Packets to it or from it are lost.
+    /// The member responds only over streams, because packets to or from it are lost.
     StreamsOnly,
     /// The member's acks come from an address that was not pinged.
     StrayAcks(SocketAddr),
-    /// The member answers packets, but streams to it fail.
+    /// The member responds to packets, but streams to it fail.
     PacketsOnly {
-        /// The error of the last stream.
+        /// The most recent stream error.
         error: Box<str>,
         /// Whether the member's host refused the stream. If not, the route for streams is blocked.
         refused: bool,
     },
-    /// Packets above this size in bytes are lost on the way to the member. They are sent over
+    /// The path to the member drops packets larger than this many bytes, so they are sent over
     /// streams.
     LosesLargePackets(usize),
     /// The network refused to send packets to the member.
     CannotSend,
-    /// The member answers neither this node nor the relays that reported.
+    /// Neither this node nor any relay that reported back can reach the member.
     Unreachable {
-        /// How many relays reported that they got no answer.
+        /// The number of relays that reported a timeout.
         relays: usize,
     },
-    /// The member answered a probe of this node after other members had begun to suspect it.
+    /// The member responded to this node's probe after others began to suspect it.
     AnswersHere {
         /// The members that suspect it, or the member that declared it dead.
         accusers: Vec<NodeId>,
         /// How long ago the answered probe was sent.
         probed: Duration,
     },
-    /// This node is degraded, with this health score. Its failed probes are weaker evidence.
+    /// This node is degraded, so its failed probes are less conclusive. Holds the health score.
     DoubtsItself(u32),
     /// An address that other nodes cannot use.
     Address(AddressFault),
-    /// This node names a zone, but too many members name none. So all members are treated alike.
+    /// This node has a zone, but ignores zones because too many members lack one.
     MembersWithoutZone {
-        /// One of these members.
+        /// One member without a zone.
         node: NodeId,
-        /// Their number.
+        /// How many lack a zone.
         count: usize,
         /// The number of live members.
         of: usize,
     },
-    /// No other member is in the zone of this node, although the cluster has other zones.
+    /// This node is the only member in its zone, although the cluster has other zones.
     AloneInZone(String),
-    /// No member answers this node, so it suspects none and declares none dead.
+    /// No member responds, so this node holds off suspecting them or declaring them dead.
     Isolated {
-        /// The rest of [`isolation_timeout`](crate::Config::isolation_timeout).
+        /// The time until [`isolation_timeout`](crate::Config::isolation_timeout) expires.
         left: Duration,
     },
-    /// This node is alone, and the last other members have failed instead of leaving.
+    /// This node is alone, and its last peers failed rather than left.
     LostAllMembers {
         /// The number of failed members that are still stored.
         failed: usize,
     },
-    /// Other members keep suspecting this node, or declaring it dead. So it is not
-    /// [steady](crate::Member::is_steady).
+    /// This node isn't [steady](crate::Member::is_steady), because other members keep suspecting it
+    /// or declaring it dead.
     OftenSuspected {
-        /// The number of refutations. At most 16 are counted.
+        /// The number of refutations, capped at 16.
         times: usize,
-        /// The period of the count.
+        /// The period they occurred in.
         within: Duration,
     },
-    /// This node and a member cannot decrypt each other's data. The text names the member's address
+    /// This node and a member can't decrypt each other's data. The text gives the member's address
     /// and the key.
     WrongKey(Box<str>),
-    /// A certificate is invalid or was rejected. The text has the reason.
+    /// A certificate is invalid or was rejected, for the given reason.
     Certificate(Box<str>),
-    /// This member answers over streams, but no packets pass between it and this node.
+    /// This member responds over streams, but can't exchange packets with this node.
     PacketsBlocked(NodeId),
-    /// This member answers packets, but this node's streams to it fail.
+    /// This member responds to packets, but streams to it fail.
     StreamsBlocked(NodeId),
-    /// Another running process has this node's name, and keeps it. This node is silent until that
-    /// process is gone.
+    /// This node lost a name conflict, and stays silent until the process that won is gone.
     NameLost {
         /// The address of that process.
         owner: SocketAddr,
     },
-    /// This node has dropped member state, because the maps of all members exceed twice
+    /// This node dropped member state because the members' maps total more than twice
     /// [`max_member_state_bytes`](crate::Config::max_member_state_bytes).
     MemberStateFull {
         /// A member whose map is missing or outdated here.
@@ -134,38 +133,34 @@ pub enum Finding {
         /// The number of such members.
         count: usize,
     },
-    /// Members have announced changes of their member state, but no pull has brought the changes
-    /// for 30 s.
+    /// Members announced state changes that this node has been unable to pull for 30 s.
     MemberStateMissing {
         /// A member whose map is missing or outdated here.
         node: NodeId,
         /// The number of such members.
         count: usize,
-        /// For how long this node has lacked that member's change.
+        /// How long that member's change has been missing.
         lasted: Duration,
     },
-    /// This node is alone, and a seed has rejected its last join. The text names the seed and the
-    /// reason.
+    /// This node is alone, and its last join was rejected. The text gives the seed and the reason.
     JoinRejected(Box<str>),
-    /// An automatic step of the key rotation is blocked or late. The text names the cause. The node
-    /// stays healthy.
+    /// An automatic key rotation step is blocked or late, for the given reason. The node stays
+    /// healthy.
     RotationOverdue(Box<str>),
     /// Live members have join keys, but none in common with this node. The node stays healthy.
     NoCommonJoinKey {
         /// One of these members.
         node: NodeId,
-        /// Their number.
+        /// How many there are.
         count: usize,
     },
-    /// This node is alone, and its seeds have not answered for some time. The text names their
+    /// This node is alone, and its seeds haven't responded for some time. The text lists their
     /// addresses.
     SeedsUnreachable(Box<str>),
-    /// This node is alone, and none of its seeds can ever have an address. The text names the
-    /// mistakes.
+    /// This node is alone, and none of its seeds can ever resolve to an address. The text says why.
     InvalidSeeds(Box<str>),
-    /// The application's state is too large for a peer, so joins and push/pulls fail. This does
-    /// not make a member unhealthy, since all replicas of such a state would become unready
-    /// together.
+    /// Joins and push/pulls fail because the application's state is too large for a peer. Members
+    /// stay healthy, because otherwise every replica of that state would become unready at once.
     ApplicationStateTooLarge {
         /// The size of the state in bytes.
         len: usize,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::membership::{Membership, Pending};
 use crate::node::NodeState;
 
-/// A queue at one moment.
+/// A snapshot of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct QueueGauge {
@@ -20,7 +20,7 @@ pub struct QueueGauge {
     pub oldest: Duration,
 }
 
-/// The state machine at one moment.
+/// A snapshot of the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Gauges {
@@ -32,11 +32,11 @@ pub struct Gauges {
     pub members_with_other_join_keys: usize,
     /// The health score: 0 is healthy.
     pub health_score: u32,
-    /// Updates about members that still have transmissions left.
+    /// Membership updates that are still being gossiped.
     pub news: QueueGauge,
-    /// User broadcasts that still have transmissions left.
+    /// User broadcasts that are still being gossiped.
     pub user_broadcasts: QueueGauge,
-    /// Operations that are running.
+    /// Operations in progress.
     pub pending: Pending,
     /// How long no member has shown the same view as this node. Zero if a member has, or if none
     /// was asked.

@@ -25,41 +25,39 @@ const STALLS: usize = 8;
 /// Bytes of an error text that are stored.
 const MAX_TEXT_BYTES: usize = 300;
 
-/// A probe that has ended.
+/// A completed probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ProbeRecord {
     /// When the direct ping was sent.
     pub sent_at: Instant,
-    /// When the probe ended: when its interval was over, or later if this process was stalled.
+    /// When the probe ended: at the end of its interval, or later if this process stalled.
     pub ended_at: Instant,
-    /// The member's incarnation when the probe started, as far as this node had received it.
+    /// The member's last known incarnation when the probe started.
     pub incarnation: u32,
     /// How the probe ended.
     pub outcome: ProbeOutcome,
-    /// How long the member's answer to the direct ping took, if it arrived after the end of the
-    /// probe.
+    /// The direct ping's round-trip time, if its ack arrived after the probe ended.
     pub late_ack: Option<Duration>,
 }
 
-/// How a probe ended. The first answer decides.
+/// How a probe ended, based on the first response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ProbeOutcome {
     /// The direct ping was answered after this time, within
     /// [`probe_timeout`](crate::Config::probe_timeout).
     Direct(Duration),
-    /// The direct ping was answered after this time. Relays had already been asked.
+    /// The direct ping was answered after this time, once indirect probes had begun.
     Late(Duration),
-    /// A relay forwarded the answer. This node's packets to the member, or its answers, were lost.
+    /// A relay forwarded the ack, while the direct ping or its ack was lost.
     Relayed {
-        /// The relay's name. If the answer came from an address that is not a relay's, the address
-        /// is given instead.
+        /// The relay's name, or the ack's source address if that doesn't belong to a relay.
         by: String,
     },
     /// The member answered over a stream only.
     StreamOnly {
-        /// The address of an ack that did not count, since it is not the member's.
+        /// The source of an ack that was ignored for coming from the wrong address.
         stray_ack: Option<SocketAddr>,
     },
     /// Another member answered at the address. The probed process is gone.
@@ -79,7 +77,7 @@ impl ProbeOutcome {
         !matches!(self, Self::AnotherMember | Self::StreamOnly { .. } | Self::Failed(_))
     }
 
-    /// Returns whether the member itself answered a packet of this node by packet.
+    /// Returns whether the member acked the direct ping.
     pub fn is_direct(&self) -> bool {
         matches!(self, Self::Direct(_) | Self::Late(_))
     }
@@ -109,11 +107,11 @@ impl fmt::Display for ProbeOutcome {
 pub struct StreamRecord {
     /// When the stream ended.
     pub at: Instant,
-    /// Whether the member opened the stream. If not, this node did.
+    /// Whether the member opened the stream, rather than this node.
     pub inbound: bool,
-    /// The error, if the stream failed. Failures of streams that the member opened are not stored.
+    /// The error, if the stream failed. Inbound failures aren't recorded.
     pub error: Option<Box<str>>,
-    /// Whether a host answered and refused the stream. If so, both directions of the route work.
+    /// Whether the host actively refused the stream, which proves that the route works both ways.
     pub refused: bool,
 }
 
@@ -129,7 +127,7 @@ pub struct HealthChange {
     pub cause: HealthCause,
 }
 
-/// What changes the health score.
+/// Why the health score changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum HealthCause {
@@ -151,10 +149,10 @@ pub enum HealthCause {
         /// The member that reported that state, if the update names it.
         by: Option<NodeId>,
     },
-    /// A member answered after a time in which none did.
+    /// A member responded after a period in which none did.
     Reconnected,
-    /// A member needed this time to answer a degraded node. The score rises until a probe leaves
-    /// time for such answers.
+    /// A member took this long to respond to a degraded node. The score rises until probes allow
+    /// for that latency.
     SlowNetwork(Duration),
 }
 
@@ -183,13 +181,13 @@ impl fmt::Display for HealthCause {
     }
 }
 
-/// A time in which this process did not run, or ran too late.
+/// A period in which this process was paused or ran late.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Stall {
     /// When the stall ended.
     pub ended: Instant,
-    /// The delay of the work that was due.
+    /// How long scheduled work was delayed.
     pub late: Duration,
 }
 
@@ -309,8 +307,8 @@ impl Diagnostics {
 }
 
 impl Membership {
-    /// Records that this process did its last work too late, by the time `late`. It was stopped, or
-    /// had no CPU time.
+    /// Records that this process ran `late` behind schedule, because it was paused or starved of
+    /// CPU time.
     ///
     /// This only affects [`explain`](Self::explain), [`health`](Self::health) and the counter.
     pub fn handle_stall(&mut self, late: Duration, now: Instant) {
