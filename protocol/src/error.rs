@@ -77,7 +77,8 @@ pub enum StartError {
 pub enum BroadcastError {
     /// The payload fits no packet.
     #[error(
-        "a payload of {len} bytes fits no packet; the limit is {limit}. Send it as a reliable message"
+        "a payload of {len} bytes doesn't fit in a packet; the limit is {limit}. Send it as a \
+         reliable message"
     )]
     TooLarge {
         /// The length of the payload in bytes.
@@ -86,11 +87,11 @@ pub enum BroadcastError {
         limit: usize,
     },
     /// User broadcasts are switched off.
-    #[error("user broadcasts are switched off (`max_user_broadcasts` is 0)")]
+    #[error("user broadcasts are disabled (`max_user_broadcasts` is 0)")]
     Disabled,
     /// This node has left the cluster, or another process has taken its name.
     #[error(
-        "this node has left the cluster, or has lost its name; it must be a member again before it sends"
+        "this node has left the cluster, or has lost its name; it must rejoin before sending"
     )]
     Left,
     /// The broadcast queue is full, or would take more than 500 ms to drain.

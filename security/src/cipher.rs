@@ -131,7 +131,8 @@ pub enum OpenError {
     /// Decryption failed with every installed key. Either the peer uses a different key or label,
     /// or the message was modified.
     #[error(
-        "no installed key opens the message; the peer has another key or label, or the message was changed"
+        "decryption failed with every installed key; the peer has another key or label, or the \
+         message was altered"
     )]
     NoKeyFits,
     /// A version 0 message is authentic, but its padding is invalid.

@@ -70,7 +70,8 @@ fn replace_with(
 
     if let Err(error) = sync_dir(dir_of(path)) {
         warn!(target: "memberlist", path = %path.display(), %error,
-            "the file is saved, but its directory cannot be synced; after a system crash, the old file may be back");
+            "saved the file, but could not sync its directory; a system crash may restore the old \
+             file");
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ pub enum BindError {
     #[error("max_inbound_streams is 0, which would refuse every stream; set it to at least 1")]
     NoInboundStreams,
     /// A timeout is zero, so every stream would fail at once.
-    #[error("{name} is zero, so every stream would fail at once; set a longer time")]
+    #[error("{name} is zero, so every stream would fail at once; set a nonzero duration")]
     ZeroTimeout {
         /// The name of the [`NetConfig`](crate::NetConfig) field.
         name: &'static str,
@@ -51,7 +51,8 @@ pub enum BindError {
     /// Port 0 was requested, but every port tried was already in use for one of the protocols or
     /// addresses.
     #[error(
-        "found no port that is free for both UDP and TCP on all addresses in {attempts} attempts: {last}"
+        "could not find a port that is free for both UDP and TCP on all addresses in {attempts} \
+         attempts: {last}"
     )]
     NoCommonPort {
         /// The number of ports that were tried.

@@ -157,8 +157,9 @@ pub(crate) enum DialError {
     #[error("the peer and this node have no common key; compare the keyrings (`keys list`)")]
     NoCommonKey,
     #[error(
-        "this transport has neither certificates nor keys; start a node with keys on it; a wrapper must \
-         implement `transport::Wrapper`, or forward `Transport::needs_cluster_keys` and `set_cluster_keys`"
+        "this transport has neither certificates nor keys; configure keys on the node that uses \
+         it; a wrapper must implement `transport::Wrapper`, or forward \
+         `Transport::needs_cluster_keys` and `set_cluster_keys`"
     )]
     NoKeys,
     #[error("the transport is closed")]

@@ -23,7 +23,7 @@ pub enum BindError {
         least: usize,
     },
     /// A timeout is zero.
-    #[error("{name} is zero; set a longer time")]
+    #[error("{name} is zero; set a nonzero duration")]
     ZeroTimeout {
         /// The name of the [`TcpConfig`](crate::TcpConfig) field.
         name: &'static str,
@@ -51,7 +51,7 @@ pub enum BindError {
     Interfaces(#[source] io::Error),
     /// A `StreamTransport`'s advertised address is a wildcard or multicast address, or has port 0.
     #[error(
-        "advertise_addr {addr} is not the address of one node; set its IP address and its port"
+        "advertise_addr {addr} doesn't identify a single node; set a specific IP address and port"
     )]
     IncompleteAdvertiseAddr {
         /// The configured address.

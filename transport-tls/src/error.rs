@@ -52,7 +52,8 @@ pub enum TlsError {
     /// The private key is encrypted, which is not supported. Store it without a passphrase, in a
     /// file that only this service can read.
     #[error(
-        "the private key in {what} is encrypted; provide it without a passphrase, as `openssl pkey -in FILE` prints it"
+        "the private key in {what} is encrypted; remove the passphrase with `openssl pkey -in \
+         FILE`"
     )]
     EncryptedKey {
         /// Which input failed, as in [`NotPem`](Self::NotPem).

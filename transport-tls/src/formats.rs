@@ -160,8 +160,8 @@ mod tests {
             #[cfg(not(feature = "aws-lc-rs"))]
             ("node.der", "no_public.key", "without its public key, as keytool"),
             ("node.der", "rsa1024.key", "RSA of 2048"),
-            ("node.der", "encrypted.key", "encrypted; provide"),
-            ("node.der", "encrypted.key.der", "encrypted; provide"),
+            ("node.der", "encrypted.key", "encrypted; remove"),
+            ("node.der", "encrypted.key.der", "encrypted; remove"),
             ("node.p12", "node.key", "PKCS#12 archive; convert"),
         ] {
             let error = load(cert, key, "ca.pem").unwrap_err().to_string();

@@ -272,7 +272,7 @@ impl Reloader {
         let last_error = std::mem::replace(&mut lock(&self.0.state).reload_error, error.clone());
         if let Some(error) = error {
             if !repeats_read_error(&result, last_error) {
-                warn!(target: "memberlist", "certificates not reloaded, the current ones stay in use: {error}");
+                warn!(target: "memberlist", "certificates not reloaded, keeping the current ones: {error}");
             }
         }
         result

@@ -51,7 +51,7 @@ pub enum RecvError {
 #[non_exhaustive]
 pub enum OpenError {
     /// The peer didn't respond within the timeout.
-    #[error("no stream to {to} within {timeout:?}")]
+    #[error("could not open a stream to {to} within {timeout:?}")]
     Timeout {
         /// The peer's address.
         to: SocketAddr,

@@ -63,7 +63,7 @@ impl<K: Into<String>, V: AsRef<[u8]>> FromIterator<(K, V)> for StateBatch {
 #[non_exhaustive]
 pub enum StateError {
     /// A key is empty, or longer than [`MAX_KEY_BYTES`](crate::MemberState::MAX_KEY_BYTES).
-    #[error("a key has {len} bytes; use 1 to {MAX_KEY_BYTES} bytes")]
+    #[error("the key is {len} bytes long; use 1 to {MAX_KEY_BYTES} bytes")]
     KeyLength {
         /// The length of the key in bytes.
         len: usize,
@@ -77,7 +77,7 @@ pub enum StateError {
         len: usize,
     },
     /// This node's map would exceed [`MAX_BYTES`](crate::MemberState::MAX_BYTES).
-    #[error("the state of this member would have {size} bytes; the limit is 1 MiB, so delete keys")]
+    #[error("this member's state would grow to {size} bytes; the limit is 1 MiB, so delete keys")]
     MemberTooLarge {
         /// The size of the map after the change, in bytes.
         size: usize,
@@ -85,8 +85,8 @@ pub enum StateError {
     /// The maps of all members would exceed
     /// [`Config::max_member_state_bytes`](crate::Config::max_member_state_bytes).
     #[error(
-        "the state of all members would have {size} bytes; the limit is {limit}, so delete keys or raise \
-         `max_member_state_bytes` on all nodes"
+        "the state of all members would grow to {size} bytes; the limit is {limit}, so delete \
+         keys or raise `max_member_state_bytes` on all nodes"
     )]
     TotalTooLarge {
         /// The size of all maps after the change, in bytes.
@@ -95,7 +95,7 @@ pub enum StateError {
         limit: usize,
     },
     /// This node uses only HashiCorp's wire format, which cannot carry member state.
-    #[error("HashiCorp's wire format has no member state; use the mixed or the native format")]
+    #[error("HashiCorp's wire format doesn't support member state; use the mixed or native format")]
     WireFormat,
     /// The node is shut down.
     #[error("the node is shut down")]

@@ -79,8 +79,9 @@ impl fmt::Display for AddressFault {
         match self {
             Self::Own { peer, addr } => write!(
                 f,
-                "{} advertises {addr}, which is the address of this node: set its advertise address to one of \
-                 its own. Hosts with the same container bridge share an address there",
+                "{} advertises {addr}, which is the address of this node: set its advertise \
+                 address to one of its own. Container bridges often have the same address on \
+                 every host",
                 Shown(peer.as_str())
             ),
             Self::Loopback { peer, addr } => write!(
@@ -102,8 +103,8 @@ impl fmt::Display for AddressFault {
             ),
             Self::Taken { addr, by: Some(by) } => write!(
                 f,
-                "{} answers at {addr}: the former process there is gone, or both advertise one address. If both \
-                 run, set the advertise address of one of them",
+                "{} answers at {addr}: the former process there is gone, or both advertise one \
+                 address. If both are running, set the advertise address of one of them",
                 Shown(by.as_str())
             ),
             Self::Taken { addr, by: None } => write!(
@@ -118,14 +119,16 @@ impl fmt::Display for AddressFault {
             ),
             Self::Shared { addr, members: [one, other] } => write!(
                 f,
-                "{} and {} both run at {addr}: two hosts have one IP address. Give each host an address of its own",
+                "{} and {} both run at {addr}: two hosts have one IP address. Give each host a \
+                 unique address",
                 Shown(one.as_str()),
                 Shown(other.as_str())
             ),
             Self::ReplacedSeed { addr, former } => write!(
                 f,
-                "the seed {addr} was {}, and is now another node, which may belong to another cluster: join it \
-                 by command, or set a label or key so that the clusters merge by themselves",
+                "the seed {addr} was {}, and is now another node, which may belong to another \
+                 cluster: join it manually, or set a label or key so that the clusters merge \
+                 automatically",
                 Shown(former.as_str())
             ),
             Self::Port { addr, from } => write!(

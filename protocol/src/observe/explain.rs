@@ -104,7 +104,7 @@ impl Explanation {
         if let Some(at) = self.forgotten_at {
             match at.saturating_duration_since(self.asked_at) {
                 Duration::ZERO => writeln!(f, "It can be removed at any time.")?,
-                left => writeln!(f, "It is removed in {} at the earliest.", Span(left))?,
+                left => writeln!(f, "It will be removed in {} at the earliest.", Span(left))?,
             }
         }
         Ok(())
@@ -120,7 +120,8 @@ impl Explanation {
         let left = Span(suspicion.ends_at.saturating_duration_since(self.asked_at));
         writeln!(
             f,
-            " ({confirmed} of {} confirmations). It is declared dead in {left} unless it refutes.",
+            " ({confirmed} of {} confirmations). It will be declared dead in {left} unless it \
+             refutes.",
             suspicion.confirmations_wanted
         )
     }
@@ -249,7 +250,7 @@ impl fmt::Display for Health {
         write!(f, "The health score is {} of at most {}: ", self.score, self.max_score)?;
         match self.score {
             0 if self.is_healthy() => writeln!(f, "healthy.")?,
-            0 => writeln!(f, "not degraded, but in trouble: see the conclusions.")?,
+            0 => writeln!(f, "not degraded, but unhealthy: see the conclusions.")?,
             _ => writeln!(f, "degraded, with one probe every {}.", Span(self.probe_interval))?,
         }
         match self.last_packet {

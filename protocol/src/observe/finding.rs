@@ -206,13 +206,14 @@ impl fmt::Display for Finding {
                     _ => write!(f, "{count} members (such as {}) share", Shown(node.as_str()))?,
                 }
                 f.write_str(
-                    " no join key with this node: see `keys list`. Update the file of each host that should \
-                     stay. To exclude the others, then run `keys activate FINGERPRINT --force` with the new join key",
+                    " no join key with this node: see `keys list`. Update the file of each host \
+                     that should stay. After that, you can exclude the others by running `keys activate \
+                     FINGERPRINT --force` with the new join key",
                 )
             }
             Self::ApplicationStateTooLarge { len, limit } => write!(
                 f,
-                "the application's state has {len} bytes, above the limit of {limit} bytes, so \
+                "the application's state is {len} bytes, above the limit of {limit} bytes, so \
                  joins and push/pulls fail: return less from `local_state`"
             ),
             Self::MtuTooSmall(to) => write!(
@@ -225,8 +226,9 @@ impl fmt::Display for Finding {
             }
             Self::SeedsUnreachable(text) => write!(
                 f,
-                "this node is alone, and reaches no other seed: {}. If a running seed just times out, check its \
-                 address, its transport, the firewalls and, with QUIC, the path's MTU",
+                "this node is alone, and cannot reach any other seed: {}. If a running seed just \
+                 times out, check its address, its transport, the firewalls and, with QUIC, the \
+                 path's MTU",
                 Shown(text)
             ),
             Self::InvalidSeeds(text) => write!(f, "this node is alone, and has no valid seed: {}", Shown(text)),
@@ -237,8 +239,9 @@ impl fmt::Display for Finding {
                 Span(*last)
             ),
             Self::NothingArrives { last: None } => f.write_str(
-                "no packet has ever arrived here from any member: check that this node's advertised address \
-                 leads here, and that the firewall admits its port (UDP, unless you use the TCP transport)",
+                "no packet has ever arrived here from any member: check that this node's \
+                 advertised address is reachable, and that the firewall allows its port (UDP, \
+                 unless you use the TCP transport)",
             ),
             Self::OnlyOneAsked { node, last } => {
                 match last {
@@ -253,15 +256,16 @@ impl fmt::Display for Finding {
             }
             Self::StoodStill { late, ago } => write!(
                 f,
-                "this process was stalled for {} until {} ago, and could not process answers: no CPU time, a \
-                 paused machine, or a blocked runtime",
+                "this process was stalled for {} until {} ago, and could not process replies: \
+                 check for CPU starvation, a paused machine, or a blocked runtime",
                 Span(*late),
                 Span(*ago)
             ),
             Self::OneWay { heard } => write!(
                 f,
-                "its packets arrive here (the last one {} ago), but it answers none of this node's packets: a \
-                 firewall or route blocks the way to it, or its process does not read packets",
+                "its packets arrive here (the last one {} ago), but it answers none of this \
+                 node's packets: a firewall or route blocks traffic to it, or its process isn't \
+                 reading packets",
                 Span(*heard)
             ),
             Self::AnswersLate { after } => write!(
@@ -288,7 +292,8 @@ impl fmt::Display for Finding {
             ),
             Self::PacketsOnly { error, refused } => write!(
                 f,
-                "it answers packets, but streams to it fail ({}): {}. States cannot be exchanged with it",
+                "it answers packets, but streams to it fail ({}): {}. This prevents push/pulls \
+                 with it",
                 Shown(error),
                 if *refused {
                     "no process accepts streams on its port, or its host rejects this node"
@@ -315,7 +320,7 @@ impl fmt::Display for Finding {
             Self::AnswersHere { accusers, probed } => {
                 write!(f, "it answered this node's probe {} ago, but is suspected by ", Span(*probed))?;
                 list(f, accusers)?;
-                f.write_str(". The fault may be there")
+                f.write_str(". The problem may be on their side")
             }
             Self::DoubtsItself(score) => write!(
                 f,
@@ -324,8 +329,8 @@ impl fmt::Display for Finding {
             Self::Address(fault) => write!(f, "{fault}"),
             Self::MembersWithoutZone { node, count, of } => write!(
                 f,
-                "traffic does not stay in its zone, since {count} of {of} members name no zone, for example {}: set \
-                 `zone` there. At most 5 % of the members may lack it",
+                "traffic does not stay in its zone, since {count} of {of} members have no zone, \
+                 for example {}: set `zone` on at least 95 % of the members",
                 Shown(node.as_str())
             ),
             Self::AloneInZone(zone) => write!(
@@ -335,8 +340,8 @@ impl fmt::Display for Finding {
             ),
             Self::Isolated { left } => write!(
                 f,
-                "no member answers this node, so its member list may be outdated. It starts to suspect members \
-                 in {} (`isolation_timeout`)",
+                "no member answers this node, so its member list may be outdated. It will start \
+                 suspecting members in {} (`isolation_timeout`)",
                 Span(*left)
             ),
             Self::LostAllMembers { failed } => write!(
@@ -368,8 +373,8 @@ impl fmt::Display for Finding {
             ),
             Self::MemberStateMissing { node, count, lasted } => write!(
                 f,
-                "this node has failed to load {} for {}, so its member state is outdated: check the connectivity \
-                 and the bandwidth between the hosts",
+                "this node has failed to load {} for {}, so its member state is outdated: check \
+                 connectivity and bandwidth between the hosts",
                 maps_of(node, *count),
                 Span(*lasted)
             ),

@@ -114,7 +114,7 @@ fn the_largest_values_pass_and_larger_ones_name_their_limit() {
     a.ask(&format!("state set {}", pairs.join(" ")), "state_set");
     assert_fails(&ask(&dir, &["state", "set", "k", &format!("{value}x")]), "the limit is 65536");
     assert_error(&mut a, &format!("state set small=1 k15={value}"), "the limit is 1 MiB");
-    assert_error(&mut a, "state set =1", "a key has 0 bytes");
+    assert_error(&mut a, "state set =1", "the key is 0 bytes long");
     assert_error(&mut a, &format!("state set k {}", "x".repeat(3 << 20)), "2097152 bytes");
 
     let all = json(&ask(&dir, &["state", "get", "--json"]));
@@ -129,7 +129,7 @@ fn hashicorps_format_and_serf_pools_reject_all_state_commands() {
     let mut a = start(&dir, "a", &["--wire", "hashicorp"]);
     let mut pool = start_member("b", &[]);
     for command in ["state set k v", "state delete k", "state get", "state watch"] {
-        assert_error(&mut a, command, "use the mixed or the native format");
+        assert_error(&mut a, command, "use the mixed or native format");
         assert_fails(&ask(&dir, &command.split(' ').collect::<Vec<_>>()), "--wire");
         assert_error(&mut pool, command, "use tags");
     }

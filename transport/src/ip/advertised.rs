@@ -190,8 +190,8 @@ fn log(choice: &Choice, addr: SocketAddr, before: Option<SocketAddr>) {
     match (before, choice.reach) {
         (_, Reach::Local | Reach::Loopback) => {
             warn!(target: "memberlist", %addr, interface, reason = %choice,
-                "advertising an address that other hosts cannot reach; it is replaced when this machine gets a \
-                 reachable one");
+                "advertising an address that other hosts cannot reach; it will be replaced when \
+                 this machine gets a reachable one");
         }
         (None, _) => {
             info!(target: "memberlist", %addr, interface, reason = %choice,

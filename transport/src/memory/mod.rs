@@ -101,7 +101,7 @@ pub enum MemoryBindError {
     InUse(SocketAddr),
     /// The address is a wildcard such as `0.0.0.0`, but this network has no interfaces to choose
     /// from.
-    #[error("address {0} is a wildcard; the in-memory network needs the address of one node")]
+    #[error("address {0} is a wildcard; the in-memory network needs a specific IP address")]
     Unspecified(SocketAddr),
     /// Port 0 was requested, and all ports of this IP address are in use.
     #[error("no free port left at {0} on the in-memory network")]

@@ -54,7 +54,7 @@ fn a_crashed_member_is_unreachable_and_its_death_is_explained() {
     assert!(text.contains("it answers neither this node nor 2 relays"), "{text}");
     let suspected = net.hosts[0].machine.explain("n3", net.now).unwrap().suspicion.unwrap();
     assert!(suspected.ends_at > net.now);
-    assert!(text.contains("confirmations). It is declared dead in"), "{text}");
+    assert!(text.contains("confirmations). It will be declared dead in"), "{text}");
 
     net.until(secs(60), |net| net.state(0, 3) == Some(NodeState::Dead)).expect("n3 is dead");
     let dead = net.hosts[0].machine.explain("n3", net.now).unwrap();
@@ -76,7 +76,7 @@ fn a_member_that_receives_nothing_is_identified_on_both_sides() {
     net.lose(|from, to, kind| to == 3 || (from == 3 && kind == Kind::Stream));
     let found = until_found(&mut net, 0, 3, |f| matches!(f, Finding::OneWay { .. }));
     assert!(!found.iter().any(|f| matches!(f, Finding::Unreachable { .. })), "{found:?}");
-    assert!(explanation(&net, 0, 3).contains("a firewall or route blocks the way to it"));
+    assert!(explanation(&net, 0, 3).contains("a firewall or route blocks traffic to it"));
 
     let cut_off = |f: &Finding| matches!(f, Finding::NothingArrives { last: Some(_) });
     until_found(&mut net, 3, 0, cut_off);

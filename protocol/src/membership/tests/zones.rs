@@ -129,7 +129,7 @@ fn zones_rest_while_too_many_members_name_none() {
     net.call(0, |machine, now| machine.testing_alive(&alive("n102", 102, 1), now));
     assert!(!is_active(&net), "3 of 43 name no zone");
     let health = net.hosts[0].machine.health(net.now).to_string();
-    assert!(health.contains("3 of 43 members name no zone"), "{health}");
+    assert!(health.contains("3 of 43 members have no zone"), "{health}");
 }
 
 #[test]

@@ -52,7 +52,7 @@ async fn a_node_that_is_cut_off_in_one_direction_is_explained_on_both_sides() {
     }
     let text = explanation(witness, "n4").await;
     assert!(text.contains("its packets arrive here"), "{text}");
-    assert!(text.contains("a firewall or route blocks the way to it"), "{text}");
+    assert!(text.contains("a firewall or route blocks traffic to it"), "{text}");
 
     let nothing = |f: &Finding| matches!(f, Finding::NothingArrives { .. });
     until_async("the node finds that no packet arrives", || finds(cut_off, "n0", nothing)).await;
