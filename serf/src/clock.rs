@@ -1,6 +1,6 @@
 //! Lamport clocks: they order messages without synchronised time.
 
-/// A Lamport clock. The time starts at 1, since 0 stands for "never".
+/// A Lamport clock. The time starts at 1, since 0 means "never".
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LamportClock(u64);
 

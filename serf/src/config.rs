@@ -1,4 +1,4 @@
-//! The settings of a member.
+//! Member configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,41 +14,40 @@ const SERF_VERSIONS: (u8, u8, u8) = (2, 5, 4);
 /// and headers.
 const PACKET_OVERHEAD: usize = 64;
 
-/// The settings of a member of a Serf pool.
+/// Configuration for a Serf pool member.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The settings of the member list: name, seeds, keys, timing.
+    /// The underlying memberlist config: name, seeds, keys and timing.
     pub memberlist: memberlist::Config,
     /// The tags that this member announces.
     pub tags: Tags,
-    /// A file with the live members and the clocks. After a restart, this member joins them again,
-    /// and ignores events that it has had. Default: none. The format is that of Serf.
+    /// A file that saves the live members and clocks, in Serf's format. Default: none.
     ///
-    /// The other members store about the last 512 events, so this member cannot get earlier ones.
-    /// It writes the file at most once a second, so after a crash it can receive the events since
-    /// the last write again.
+    /// After a restart, this member rejoins those members and skips events it has already seen.
     ///
-    /// If the path names a file with any other content, the member does not start, and leaves the
-    /// file unchanged. The member follows a symbolic link, keeps the file's mode, and needs write
-    /// access to the directory.
+    /// Peers only keep about the last 512 events, so older ones can't be recovered. The file is
+    /// written at most once a second, so a crash can redeliver events since the last write.
+    ///
+    /// If the file exists but isn't a snapshot, startup fails and leaves it untouched. Writes
+    /// follow symbolic links, preserve the file mode, and need a writable directory.
     pub snapshot: Option<PathBuf>,
-    /// Whether a restarted member also joins them after it had left. Default: off.
+    /// Whether to rejoin from the snapshot even after a graceful leave. Default: off.
     pub rejoin_after_leave: bool,
-    /// Whether a join ignores the events that the pool has had before it. Default: off.
+    /// Whether to skip events sent before this member joined. Default: off.
     ///
     /// This applies to [`Serf::join`](crate::Serf::join), and to the first join of the configured
     /// seeds. A member that continues a [`snapshot`](Self::snapshot) still receives the events that
     /// it has missed since then.
     pub ignore_old_events: bool,
-    /// The longest name and payload of an event, in bytes. Default: 512.
+    /// Maximum combined size of an event's name and payload, in bytes. Default: 512.
     pub max_event_bytes: usize,
-    /// The longest query that this member sends, with all its fields, in bytes. Default: 1,024.
+    /// Maximum encoded size of an outgoing query, in bytes. Default: 1,024.
     ///
     /// A query must also fit one packet of
     /// [`max_packet_bytes`](memberlist::protocol::Config::max_packet_bytes).
     pub max_query_bytes: usize,
-    /// The longest answer that this member sends, with all its fields, in bytes. Default: 1,024.
+    /// Maximum encoded size of an outgoing response, in bytes. Default: 1,024.
     pub max_answer_bytes: usize,
     /// How long a member that has left is listed. Default: 24 hours.
     ///
@@ -61,12 +60,12 @@ pub struct Config {
 }
 
 impl Config {
-    /// Creates settings for a member in one data centre.
+    /// Creates a config with LAN defaults.
     pub fn new(name: impl Into<String>) -> Self {
         Self::with(memberlist::Config::lan(name))
     }
 
-    /// Creates settings from those of a member list. Sets the wire format and the versions of Serf.
+    /// Wraps a memberlist config, switching it to Serf's wire format and versions.
     pub fn with(mut memberlist: memberlist::Config) -> Self {
         memberlist.protocol.wire_format = WireFormat::Hashicorp;
         memberlist.protocol.application_versions = SERF_VERSIONS;

@@ -1,9 +1,9 @@
-//! Network coordinates (Vivaldi): positions whose distances are round trips.
+//! Estimates round-trip times between members, using Vivaldi network coordinates.
 //!
-//! After each answered ping, a node moves its position as if a spring connected it to the other
-//! member. Its rest length is the measured round trip. Beside a point in space, a coordinate has a
-//! height, which stands for the way into the network, and a correction from the latest
-//! measurements. The constants are those of Serf, so that both kinds of members agree.
+//! After each successful ping, a node moves as if connected to its peer by a spring whose rest
+//! length is the measured RTT. A coordinate consists of a point in space, a height that models
+//! access link latency, and an adjustment from recent samples. The constants match Serf's, so both
+//! implementations agree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -37,11 +37,11 @@ const MAX_RTT: Duration = Duration::from_secs(10);
 messages! {
     /// The network coordinate of a member. All lengths are in seconds.
     Coordinate {
-        /// A correction of the distance.
+        /// An offset to distance estimates.
         adjustment: f64 = "Adjustment",
         /// The estimated relative error.
         error: f64 = "Error",
-        /// The way into the network.
+        /// The access link latency.
         height: f64 = "Height",
         /// The point in space.
         position: Vec<f64> = "Vec",

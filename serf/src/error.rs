@@ -10,7 +10,7 @@ pub enum StartError {
     /// The member list could not start.
     #[error(transparent)]
     Memberlist(#[from] memberlist::StartError),
-    /// The system returned no random numbers.
+    /// The system's random number generator failed.
     #[error("the system returned no random numbers: {0}")]
     Randomness(#[from] rand::rngs::SysError),
     /// The snapshot file cannot be read or written.

@@ -15,17 +15,17 @@ pub enum Event {
     Joined(Member),
     /// A member has left, or was removed by an operator.
     Left(Member),
-    /// A member does not answer.
+    /// A member has stopped responding.
     Failed(Member),
-    /// A member has other tags.
+    /// A member's tags have changed.
     Updated(Member),
-    /// The record of a member that is gone was removed.
+    /// A departed or failed member's record was removed.
     Reaped(Member),
     /// An application has sent an event.
     User(UserEvent),
     /// An application has sent a query. Answer it with [`Serf::respond`](crate::Serf::respond).
     Query(Query),
-    /// Most members list another node under the name of this one, which has stopped.
+    /// This member lost a name conflict by majority vote, and has stopped.
     NameLost,
     /// The subscriber was too slow, and has missed this number of events.
     Missed(u64),
@@ -55,9 +55,9 @@ pub struct Query {
     pub name: String,
     /// The payload.
     pub payload: Bytes,
-    /// The name of the asking member. It is empty if the member has an old version of Serf.
+    /// The sender's name, or empty if it runs an old Serf version.
     pub source: String,
-    /// The latest time for an answer.
+    /// The deadline for responding.
     pub deadline: Instant,
     pub(crate) id: u32,
     pub(crate) addr: SocketAddr,

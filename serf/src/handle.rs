@@ -36,6 +36,25 @@ const MAX_QUERY_TIME: Duration = Duration::from_secs(365 * 86_400);
 ///
 /// The member stops when the last clone is dropped. Call [`leave`](Self::leave) first, so that the
 /// others list it as left.
+///
+/// ```
+/// use memberlist_serf::{Config, Event, Serf};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = Serf::bind("127.0.0.1:0", Config::new("web-1")).await?;
+/// let mut events = node.subscribe();
+/// node.send_event("deploy", "v7")?;
+///
+/// while let Some(event) = events.next().await {
+///     if let Event::User(event) = event {
+///         assert_eq!(event.name, "deploy");
+///         break;
+///     }
+/// }
+/// node.shutdown().await;
+/// # Ok(()) }
+/// ```
 pub struct Serf<T: Transport = NetTransport> {
     pub(crate) inner: Arc<Inner<T>>,
 }
@@ -75,10 +94,9 @@ pub struct QueryOptions {
     pub filters: Filters,
     /// Whether members confirm that they have received the query.
     pub wants_receipts: bool,
-    /// The number of members through which each answer is sent as well. Default: 0.
+    /// How many other members also relay each response. Default: 0.
     pub relay_factor: u8,
-    /// How long answers are accepted. By default, that depends on the number of members: 3.2 s
-    /// below ten.
+    /// How long to accept responses. The default scales with pool size: 3.2 s below ten members.
     pub timeout: Option<Duration>,
 }
 
@@ -97,7 +115,7 @@ impl fmt::Debug for Answers {
 }
 
 impl Answers {
-    /// Returns the next answer, or `None` after the time of the query.
+    /// Returns the next answer, or `None` once the query has timed out.
     pub async fn next(&mut self) -> Option<Answer> {
         timeout_at(self.deadline, self.answers.recv()).await.ok().flatten()
     }
@@ -160,12 +178,12 @@ impl<T: Transport> Serf<T> {
         }
     }
 
-    /// Returns the member list below the pool.
+    /// Returns the underlying [`Memberlist`].
     pub fn memberlist(&self) -> &Memberlist<T> {
         &self.inner.node
     }
 
-    /// Joins a pool through these members. Returns the result for each.
+    /// Joins a pool through `seeds`, and returns one result per seed.
     ///
     /// # Errors
     /// Fails if no member could be joined.
@@ -189,31 +207,32 @@ impl<T: Transport> Serf<T> {
         self.inner.shared.with(|pool| pool.members().cloned().collect())
     }
 
-    /// Returns the events from now on. The first ones are the joins of the present members.
+    /// Subscribes to pool events, starting with a join for each current member.
     pub fn subscribe(&self) -> Subscription {
         Subscription::to(&self.inner.shared)
     }
 
-    /// Returns the numbers of ignored messages.
+    /// Returns the dropped message counters.
     pub fn drops(&self) -> Drops {
         self.inner.shared.with(|pool| pool.drops())
     }
 
     // ---- events and queries
 
-    /// Sends an event to the applications of all members, this one included.
+    /// Broadcasts a user event to every member, including this one.
     ///
     /// # Errors
-    /// Fails if name and payload are too long.
+    /// Fails if the name and payload exceed [`Config::max_event_bytes`].
     pub fn send_event(&self, name: &str, payload: impl Into<Bytes>) -> Result<(), SendError> {
         self.send(name, payload.into(), false)
     }
 
-    /// Sends an event that replaces former ones with this name, as `serf event` does. If several
-    /// follow each other, members may run their handlers only for the last one.
+    /// Broadcasts an event that supersedes earlier ones with the same name.
+    ///
+    /// As with `serf event`, members may coalesce a burst and only handle the last event.
     ///
     /// # Errors
-    /// Fails if name and payload are too long.
+    /// Fails if the name and payload exceed [`Config::max_event_bytes`].
     pub fn send_latest(&self, name: &str, payload: impl Into<Bytes>) -> Result<(), SendError> {
         self.send(name, payload.into(), true)
     }
@@ -224,7 +243,7 @@ impl<T: Transport> Serf<T> {
         Ok(())
     }
 
-    /// Sends a query to the applications of all members, this one included.
+    /// Broadcasts a query to every member, including this one.
     ///
     /// # Errors
     /// Fails if the query is too long.
@@ -271,7 +290,7 @@ impl<T: Transport> Serf<T> {
         Ok(())
     }
 
-    /// Asks all members for a receipt, so that operators find those that no message reaches.
+    /// Finds unreachable members by asking every member to acknowledge a query.
     ///
     /// # Errors
     /// Fails if the name of this member is too long for a query.
@@ -289,15 +308,15 @@ impl<T: Transport> Serf<T> {
         Ok(found)
     }
 
-    /// Returns the keys of this member, or `None` without encryption.
+    /// Returns this member's keyring, or `None` if encryption is off.
     pub fn keyring(&self) -> Option<&Keyring> {
         self.inner.keyring.as_ref()
     }
 
     /// Lists or changes the keys of all members, without checks, as `serf keys` does.
     ///
-    /// [`checked_keys`](Self::checked_keys) and [`rotate_keys`](Self::rotate_keys) cut off no
-    /// member.
+    /// Use [`checked_keys`](Self::checked_keys) or [`rotate_keys`](Self::rotate_keys) to avoid
+    /// cutting off members.
     ///
     /// # Errors
     /// Fails if the request is too long.
@@ -318,12 +337,12 @@ impl<T: Transport> Serf<T> {
 
     // ---- tags and coordinates
 
-    /// Returns the tags of this member.
+    /// Returns this member's tags.
     pub fn tags(&self) -> Tags {
         self.inner.shared.with(|pool| pool.tags().clone())
     }
 
-    /// Replaces the tags of this member, and announces them.
+    /// Replaces this member's tags and announces them.
     ///
     /// # Errors
     /// Fails if the tags are too long.
@@ -333,7 +352,7 @@ impl<T: Transport> Serf<T> {
         Ok(())
     }
 
-    /// Returns the network coordinate of a member, or of this one. `None` if it is not known yet.
+    /// Returns the named member's network coordinate, or `None` if it isn't known yet.
     pub fn coordinate(&self, name: &str) -> Option<Coordinate> {
         self.inner.shared.with(|pool| {
             if name == self.inner.node.name() {
@@ -344,8 +363,7 @@ impl<T: Transport> Serf<T> {
         })
     }
 
-    /// Returns the estimated round trip between two members. `None` if a coordinate is not known
-    /// yet.
+    /// Estimates the RTT between two members, or returns `None` if a coordinate is unknown.
     pub fn rtt(&self, one: &str, other: &str) -> Option<Duration> {
         Some(self.coordinate(one)?.distance_to(&self.coordinate(other)?))
     }
@@ -368,10 +386,10 @@ impl<T: Transport> Serf<T> {
 
     // ---- leaving
 
-    /// Leaves the pool. The other members list this one as left.
+    /// Leaves the pool gracefully, so that others list this member as left.
     ///
     /// # Errors
-    /// Fails if the member list could not announce it in time.
+    /// Fails if the leave couldn't be announced in time.
     pub async fn leave(&self, time: Duration) -> Result<(), LeaveError> {
         let number = self.inner.shared.with(|pool| pool.leave(now()));
         self.wait_until_sent(number, time / 2).await;
@@ -382,11 +400,11 @@ impl<T: Transport> Serf<T> {
         left
     }
 
-    /// Removes a failed member from the pool, and ends the reconnects to it. With `prune`, members
-    /// delete its record.
+    /// Removes a failed member from the pool, and stops reconnecting to it.
     ///
-    /// A live member refutes. The call has no effect on this member. It waits up to 5 s until its
-    /// message is sent. After that, the message stays queued.
+    /// With `prune`, members also delete its record. A live member refutes the removal, and passing
+    /// this member's own name does nothing. Waits up to 5 s for the message to be sent, after which
+    /// it stays queued.
     pub async fn force_leave(&self, name: &str, prune: bool) {
         if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
             self.wait_until_sent(number, Duration::from_secs(5)).await;

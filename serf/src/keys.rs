@@ -1,4 +1,4 @@
-//! Changes of the keys of the whole pool, by queries.
+//! Pool-wide key management through queries.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use memberlist::{Memberlist, Transport};
 
 use crate::wire::{KeyRequest, KeyResponse, Message};
 
-/// A request about the keys of all members.
+/// A pool-wide key operation.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum KeyCommand {
@@ -23,7 +23,7 @@ pub enum KeyCommand {
 }
 
 impl KeyCommand {
-    /// Returns the key, unless the keys are listed.
+    /// Returns the key, or `None` for `List`.
     pub fn key(&self) -> Option<&SecretKey> {
         match self {
             Self::List => None,
@@ -48,21 +48,21 @@ impl KeyCommand {
     }
 }
 
-/// The answers of the members to a [`KeyCommand`].
+/// The members' responses to a [`KeyCommand`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct KeyReport {
     /// The number of members that should answer.
     pub members: usize,
-    /// The number of members that have carried the command out.
+    /// The number of members that completed the command.
     pub done: usize,
-    /// The reasons of the others, by name.
+    /// Error messages, by member name.
     pub failures: BTreeMap<String, String>,
     /// With [`KeyCommand::List`]: for each key in base64, the number of members that have it.
     pub keys: BTreeMap<String, usize>,
     /// The same for the primary key.
     pub primary_keys: BTreeMap<String, usize>,
-    /// The remarks of members that have carried the command out, by name. A list that exceeds an
+    /// The remarks of members that completed the command, by name. A list that exceeds an
     /// answer is truncated.
     pub remarks: BTreeMap<String, String>,
     /// With [`KeyCommand::List`]: the keys of each member, the primary first.
@@ -70,7 +70,7 @@ pub struct KeyReport {
 }
 
 impl KeyReport {
-    /// Returns whether all members have carried the command out.
+    /// Returns whether all members completed the command.
     pub fn is_complete(&self) -> bool {
         self.done == self.members
     }

@@ -1,9 +1,8 @@
 //! A full member of a [Serf](https://github.com/hashicorp/serf) pool.
 //!
-//! A Serf pool is a cluster of HashiCorp's `memberlist` with a protocol of its own on top: user
-//! events, queries, tags, network coordinates, and leave messages with Lamport clocks. This crate
-//! adds this protocol to [`memberlist`](memberlist::Memberlist), so a Rust process can be a member
-//! beside Serf agents.
+//! Serf layers user events, queries, tags, network coordinates and Lamport-ordered leave messages
+//! on top of HashiCorp's `memberlist`. This crate implements that protocol on
+//! [`memberlist`](memberlist::Memberlist), so a Rust process can join a pool of Serf agents.
 //!
 //! ```no_run
 //! use memberlist_serf::{Answer, Config, Event, QueryOptions, Serf};

@@ -7,21 +7,21 @@ use memberlist::protocol::Versions;
 
 use crate::tags::Tags;
 
-/// The state of a member, with the meaning and the numbers of Serf.
+/// A member's status, with the same meaning and values as in Serf.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Status {
-    /// The member takes part.
+    /// The member is active.
     Alive = 1,
-    /// The member has announced that it leaves.
+    /// The member has announced that it is leaving.
     Leaving = 2,
     /// The member has left, or was removed by an operator.
     Left = 3,
-    /// The member does not answer.
+    /// The member has stopped responding.
     Failed = 4,
 }
 
 impl Status {
-    /// Returns whether the member still answers.
+    /// Returns `true` if the member is alive or leaving.
     pub fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Leaving)
     }
@@ -50,6 +50,6 @@ pub struct Member {
     pub tags: Tags,
     /// The state.
     pub status: Status,
-    /// The versions of memberlist's protocol and of Serf's.
+    /// The memberlist and Serf protocol versions.
     pub versions: Versions,
 }

@@ -12,7 +12,7 @@ pub struct Reachability {
     pub reached: BTreeSet<String>,
     /// The live members that have not.
     pub missing: BTreeSet<String>,
-    /// Nodes that have answered, but are no live members for this one.
+    /// Nodes that replied, but that this member doesn't list as live.
     pub unexpected: BTreeSet<String>,
 }
 

@@ -1,8 +1,8 @@
-//! Key steps that cut off no member.
+//! Changes keys without cutting off members.
 //!
-//! Serf's requests carry no revisions, so a member cannot reject an outdated step. Each step
-//! therefore follows a list of all members' keys at once, and a removal waits until a concurrent
-//! activation would show in that list.
+//! Serf's key requests are unversioned, so a member can't reject a stale one. We therefore list
+//! every member's keys right before each step, and delay a removal until a concurrent activation
+//! would be visible.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl<T: Transport> Serf<T> {
         Ok(self.keys(command).await?)
     }
 
-    /// Replaces the keys of all members by this one, and returns the report of the last step.
+    /// Rotates the whole pool to `key`, and returns the last step's report.
     ///
     /// With `force`, the rotation locks out failed members. It still protects live ones.
     ///

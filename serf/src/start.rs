@@ -23,7 +23,7 @@ use crate::tags;
 const MAX_REJOINED: usize = 16;
 
 impl Serf {
-    /// Starts a member on UDP and TCP at this address.
+    /// Starts a member that listens on `addr` over UDP and TCP.
     ///
     /// # Errors
     /// The same as for [`start`](Self::start), and if the address cannot be used.
@@ -40,19 +40,19 @@ impl Serf {
 }
 
 impl<T: Transport> Serf<T> {
-    /// Starts a member over this transport. With a snapshot, it joins the members of its last run.
+    /// Starts a member on `transport`, and rejoins any members in its snapshot.
     ///
     /// # Errors
-    /// Fails if a setting cannot be used, or the snapshot cannot be read and written.
+    /// Fails if the config is invalid, or the snapshot can't be read or written.
     pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
         let (serf, []) = Self::start_subscribed(transport, config).await?;
         Ok(serf)
     }
 
-    /// Starts a member, with `N` subscriptions that miss no event.
+    /// Starts a member with `N` subscriptions already in place.
     ///
-    /// The member joins its seeds and the members of its snapshot at once. So events can arrive
-    /// before the caller of [`start`](Self::start) has subscribed.
+    /// A member contacts its seeds and snapshot members immediately, so subscribing after
+    /// [`start`](Self::start) can miss the first events.
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).

@@ -1,4 +1,4 @@
-//! The tags of a member. Its meta contains them.
+//! Encodes Serf tags as member metadata.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use bytes::Bytes;
 
 use crate::wire;
 
-/// The tags of a member: texts by name.
+/// A member's key-value tags.
 pub type Tags = BTreeMap<String, String>;
 
 /// The first byte of a meta that has tags. Very old versions of Serf announce only a role.
 const MAGIC: u8 = 255;
 const ROLE: &str = "role";
 
-/// Returns the meta with these tags.
+/// Encodes tags as metadata.
 pub fn encode(tags: &Tags) -> Bytes {
     wire::encode(&[MAGIC], tags)
 }
 
-/// Returns the tags in a meta, or `None` if it has no valid tags.
+/// Decodes tags from metadata, or returns `None` if it is invalid.
 pub fn decode(meta: &[u8]) -> Option<Tags> {
     wire::decode(meta.strip_prefix(&[MAGIC])?).ok()
 }

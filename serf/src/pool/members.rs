@@ -1,4 +1,4 @@
-//! The states of the members. Join and leave messages carry Lamport times, so the later one counts.
+//! Tracks member status. Joins and leaves can be reordered, so the later Lamport time wins.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -70,9 +70,9 @@ pub struct Drops {
     pub unexpected_answers: u64,
     /// Coordinates with invalid numbers.
     pub coordinates: u64,
-    /// Messages that were not passed on, because too many waited.
+    /// Messages not forwarded because the gossip queue was full.
     pub queue: u64,
-    /// Queries with a filter that is invalid, such as a wrong regular expression.
+    /// Queries with an invalid filter, such as a malformed regular expression.
     pub filters: u64,
 }
 

@@ -1,7 +1,6 @@
-//! Regular expressions with the syntax and the meaning that they have in Go.
+//! Regular expressions with Go's syntax and semantics.
 //!
-//! All members must select the same members for a filter. So an expression is translated for the
-//! crate `regex`:
+//! A filter must match the same way on every member, so we translate it for the `regex` crate:
 //!
 //! - `\d`, `\s`, `\w` and `\b` cover ASCII only.
 //! - Characters that are literal in Go are written as code points. Examples are `\<`, a brace

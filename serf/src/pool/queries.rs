@@ -1,4 +1,4 @@
-//! Queries of this node, and the choice of the members that answer a query.
+//! Tracks outgoing queries, and filters which members respond.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const BY_TAG: u8 = 1;
 pub struct Filters {
     /// If not empty, only members with these names answer.
     pub names: Vec<String>,
-    /// Only members answer whose tags match these regular expressions, in the syntax of Go.
+    /// Regular expressions, in Go syntax, that a member's tags must match.
     ///
     /// Go and Rust members must select the same members, so an expression also has Go's meaning:
     ///
@@ -70,7 +70,7 @@ pub enum Answer {
         /// The name of the member.
         from: String,
     },
-    /// The application of the member has answered.
+    /// The member's application responded.
     Response {
         /// The name of the member.
         from: String,

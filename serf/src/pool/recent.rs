@@ -1,4 +1,4 @@
-//! Recent events and queries, so that each is delivered once.
+//! Deduplicates recent events and queries.
 
 use std::collections::BTreeMap;
 

@@ -83,7 +83,7 @@ messages! {
         payload: Bytes = "Payload",
     }
 
-    /// A question to all members, or to those that the filters select.
+    /// A query to all members, or to those that the filters select.
     Query {
         /// The IP address for answers.
         addr: Bytes = "Addr",
@@ -115,7 +115,7 @@ messages! {
         flags: u32 = "Flags",
         /// The answering member.
         from: String = "From",
-        /// The number of the query.
+        /// The query ID.
         id: u32 = "ID",
         /// The time of the query.
         time: u64 = "LTime",
@@ -123,7 +123,7 @@ messages! {
         payload: Bytes = "Payload",
     }
 
-    /// The record of a member, as an answer in a vote about a name.
+    /// The record of a member, as an answer in a name conflict vote.
     ConflictResponse {
         /// The IP address.
         addr: Bytes = "Addr",
@@ -229,7 +229,7 @@ macro_rules! kinds {
         }
 
         impl Message {
-            /// Reads a message.
+            /// Decodes a message.
             ///
             /// # Errors
             /// Fails if the kind is unknown, or the content is malformed.
@@ -245,7 +245,7 @@ macro_rules! kinds {
                 })
             }
 
-            /// Returns the bytes of the message.
+            /// Encodes the message.
             pub fn encode(&self) -> Bytes {
                 let mut out = Vec::new();
                 match self {
@@ -276,11 +276,11 @@ kinds! {
     PushPull = 2,
     /// An event of an application.
     UserEvent = 3,
-    /// A question.
+    /// A query.
     Query = 4,
-    /// An answer to a question.
+    /// A query response.
     QueryResponse = 5,
-    /// An answer in a vote about a name.
+    /// An answer in a name conflict vote.
     ConflictResponse = 6,
     /// A request about keys.
     KeyRequest = 7,
@@ -288,14 +288,14 @@ kinds! {
     KeyResponse = 8,
 }
 
-/// Why bytes are no message of Serf's protocol.
+/// An error from decoding a Serf message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// There are no bytes.
+    /// The input is empty.
     #[error("the message is empty")]
     Empty,
-    /// The first byte is no known kind.
+    /// The first byte isn't a known message kind.
     #[error("the message has the unknown kind {0}")]
     UnknownKind(u8),
     /// The content ends too early.

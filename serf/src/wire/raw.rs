@@ -1,7 +1,7 @@
-//! The messages that contain names of events, with the names as bytes.
+//! Preserves event names that aren't valid UTF-8.
 //!
-//! Serf accepts any bytes as a name. Members recognise an event by its time, name and payload. So a
-//! name must be passed on unchanged, even if it is not UTF-8.
+//! Serf accepts any bytes as a name, and identifies an event by its time, name and payload, so
+//! names must be forwarded unchanged.
 
 #![allow(unreachable_pub, reason = "the macro declares public types")]
 
