@@ -31,8 +31,8 @@ struct Flags {
 enum Command {
     /// Run clusters of each library through the same scenario, and print a table of the results
     Cluster(ClusterFlags),
-    /// Measure how long it takes to write and read an encrypted gossip packet, beside the crate
-    /// `memberlist`
+    /// Measure how long it takes to write and read an encrypted gossip packet, compared with the
+    /// crate `memberlist`
     Packets {
         /// Measurements of each library. They alternate
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]

@@ -30,26 +30,26 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(super) name: Option<String>,
 
-    /// Read settings from a TOML or JSON file: the fields of the library's Config, those of the
-    /// protocol in [protocol], its TransportConfig in [transport], and these flags in [agent].
-    /// Flags on the command line win
+    /// Read a TOML or JSON config file, with the library's Config fields at the top level, protocol
+    /// settings in [protocol], TransportConfig in [transport], and these flags in [agent].
+    /// Command-line flags take precedence
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Print all resulting settings as such a file, and exit
+    /// Print the effective config as a file for --config, and exit
     #[arg(long)]
     pub(crate) print_config: bool,
 
-    /// The transport; the same on all nodes. Default: net
+    /// The transport, which must match on all nodes. Default: net
     #[arg(long, value_enum)]
     pub(super) transport: Option<TransportKind>,
 
-    /// The address to listen at. The default port is 7946, and port 0 chooses a free one
+    /// The address to listen on. The default port is 7946, and port 0 chooses a free one
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_bind)]
     pub(super) bind: Option<SocketAddr>,
 
-    /// The address at which other nodes reach this one, behind NAT or a port mapping. Without a
-    /// port, or with port 0, it has the bound port
+    /// The address that other nodes use to reach this one, behind NAT or a port mapping. A missing
+    /// or zero port means the bound port
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_advertise)]
     pub(super) advertise: Option<SocketAddr>,
 
@@ -63,12 +63,12 @@ pub(crate) struct Args {
     #[arg(long, value_enum)]
     pub(super) preset: Option<Preset>,
 
-    /// A string that this node announces to all members
+    /// Metadata to announce to all members
     #[arg(long, value_name = "TEXT")]
     pub(super) meta: Option<String>,
 
-    /// The zone of this node, such as eu-west-1a. If all members name theirs, most traffic stays in
-    /// its zone
+    /// This node's zone, such as eu-west-1a. If every member sets one, most traffic stays within
+    /// zones
     #[arg(long, value_name = "ZONE")]
     pub(super) zone: Option<String>,
 
@@ -76,19 +76,19 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Serve a status page at http://ADDR:PORT/, metrics for Prometheus at /metrics, and probes at
-    /// /healthz and /readyz. Port 0 chooses a free port, and `[::]` stands for all addresses of
-    /// IPv4 and IPv6. The page is read-only and has NO AUTHENTICATION: anybody who can connect sees
-    /// the names, addresses and meta of all members. Prefer 127.0.0.1
+    /// Serve a status page at http://ADDR:PORT/, Prometheus metrics at /metrics, and probes at
+    /// /healthz and /readyz. Port 0 chooses a free port, and `[::]` listens on all IPv4 and IPv6
+    /// addresses. The page is read-only and has NO AUTHENTICATION: anybody who can connect sees
+    /// every member's name, address and metadata. Prefer 127.0.0.1
     #[arg(long, value_name = "ADDR:PORT", value_parser = address::parse_with_port)]
     pub(crate) http: Option<SocketAddr>,
 
-    /// The control socket of this agent, for "memberlist-agent members" and other commands. Only
-    /// the user of the agent and root can use it. Default: a file that these commands find
+    /// The control socket for "memberlist-agent members" and other commands. Only the agent's user
+    /// and root can use it. Default: a path that those commands find automatically
     #[arg(long, value_name = "PATH")]
     pub(crate) socket: Option<PathBuf>,
 
-    /// Add units and _total to the names of metrics, as Prometheus recommends
+    /// Add units and _total to metric names, as Prometheus recommends
     #[arg(long)]
     recommended_metric_names: bool,
 
@@ -189,8 +189,7 @@ impl Args {
         Refusal::bad(self.with_names_of_file(&error))
     }
 
-    /// Returns an error with the entries of the settings file instead of the flags that they stand
-    /// for.
+    /// Rewrites an error to refer to config file entries instead of the equivalent flags.
     pub(crate) fn with_names_of_file(&self, error: &str) -> String {
         self.file.as_ref().map_or_else(|| error.to_owned(), |file| file.flags.rename_in(error))
     }

@@ -11,7 +11,7 @@ use super::certs::Certs;
 use super::security::Keygen;
 use crate::control::remote;
 
-/// Prints a file that packages install beside the program.
+/// Prints a file that packages install with the program.
 #[derive(Parser, Debug)]
 #[command(name = "memberlist-agent")]
 pub(crate) enum Print {

@@ -17,20 +17,20 @@ use memberlist::{Config, EncryptionTable, InboundLabel};
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Keys, labels, compression")]
 pub(crate) struct Security {
-    /// A key of the cluster, as "memberlist-agent keygen" prints it. Can be repeated: the first key
-    /// encrypts, all keys decrypt. Other users of this machine can see it in the list of processes.
-    /// With an existing keyring file, --keyring is enough
+    /// A cluster key from "memberlist-agent keygen". Can be repeated: the first key encrypts, all
+    /// keys decrypt. Visible to other local users in the process list. With an existing keyring
+    /// file, --keyring is enough
     #[arg(long = "key", value_name = "BASE64", num_args = 1..)]
     keys: Vec<KeyText>,
 
-    /// The file in which the agent stores the keys: a JSON list in base64, as Serf's. If the file
-    /// is missing or empty, the agent creates it from --key. Otherwise the keys in the file count
+    /// The file that stores the keys, as a Serf-style JSON list in base64. If it is missing or
+    /// empty, the agent creates it from --key. Otherwise the file takes precedence
     #[arg(long, value_name = "FILE")]
     keyring: Option<PathBuf>,
 
-    /// The file with the key that admits hosts, as "memberlist-agent keygen" prints it. No rotation
-    /// removes that key, and a new member gets the current key with it. The agent follows edits of
-    /// the file, and never writes it
+    /// A file with the join key, from "memberlist-agent keygen". New members use it to fetch the
+    /// current key, and rotations never remove it. The agent reloads the file when it changes, and
+    /// never writes it
     #[arg(long, value_name = "FILE")]
     join_key_file: Option<PathBuf>,
 
@@ -62,11 +62,11 @@ pub(crate) struct Security {
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
 
-    /// Send without the label, while a running cluster gets one
+    /// Omit the label, while adding one to a running cluster
     #[arg(long)]
     no_label_outgoing: bool,
 
-    /// Accept traffic without a label, while a running cluster gets one
+    /// Accept unlabelled traffic, while adding a label to a running cluster
     #[arg(long)]
     no_require_label: bool,
 

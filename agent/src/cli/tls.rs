@@ -20,7 +20,7 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "DIR")]
     pub(super) tls_dir: Option<PathBuf>,
 
-    /// The certificate of this node, and its chain, as PEM or DER
+    /// This node's certificate chain, as PEM or DER
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
 
@@ -28,17 +28,16 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
 
-    /// The certificates of the CAs whose nodes are accepted, as PEM or DER. Several while one CA
-    /// replaces another
+    /// The trusted CA certificates, as PEM or DER. Include both CAs during a CA rotation
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 
-    /// Revocation lists of the CAs, as PEM or DER. They may also be in the file of --tls-ca
+    /// Certificate revocation lists, as PEM or DER. They can also go in the --tls-ca file
     #[arg(long, value_name = "FILE")]
     tls_crl: Option<PathBuf>,
 
-    /// Accept a certificate only for the node that its first DNS name states. --name must match the
-    /// certificate. Set it on every node
+    /// Require each node's name to match the first DNS name in its certificate, including this
+    /// node's --name. Set it on every node
     #[arg(long, alias = "bind-names")]
     bind_name: bool,
 

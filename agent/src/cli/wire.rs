@@ -31,7 +31,7 @@ pub(crate) struct Wire {
     #[arg(long = "tag", value_name = "KEY=VALUE", conflicts_with = "meta")]
     pub(crate) tags: Vec<Tag>,
 
-    /// A string to send in each exchange of states. The agent prints the strings that it receives
+    /// A string to send with each push/pull. The agent prints the strings that it receives
     #[arg(long, value_name = "TEXT")]
     state: Option<String>,
 }

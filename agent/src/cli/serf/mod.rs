@@ -40,7 +40,7 @@ pub(crate) struct SerfFlags {
     #[arg(long, value_name = "DIR", conflicts_with = "config")]
     config_dir: Vec<PathBuf>,
 
-    /// Read the tags from this JSON file, and store their changes in it
+    /// Load tags from this JSON file, and save changes to it
     #[arg(long, value_name = "FILE", conflicts_with = "tags")]
     pub(crate) tags_file: Option<PathBuf>,
 
@@ -52,15 +52,15 @@ pub(crate) struct SerfFlags {
     #[arg(long)]
     no_name_resolution: bool,
 
-    /// The longest name and payload of an event. Default: 512
+    /// Maximum size of an event's name and payload. Default: 512
     #[arg(long, value_name = "BYTES")]
     max_event_bytes: Option<u16>,
 
-    /// The longest query. Default: 1024
+    /// Maximum query size. Default: 1024
     #[arg(long, value_name = "BYTES")]
     max_query_bytes: Option<u16>,
 
-    /// The longest answer to a query. Default: 1024
+    /// Maximum query response size. Default: 1024
     #[arg(long, value_name = "BYTES")]
     max_answer_bytes: Option<u16>,
 }
