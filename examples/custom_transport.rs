@@ -1,11 +1,11 @@
 //! A custom transport over Unix domain sockets in one directory.
 //!
-//! Members have an IP address and a port. So a transport over anything else must map these to its
+//! Members have an IP address and a port, so a transport over anything else must map these to its
 //! own addresses. Here the node `10.0.0.1:7946` has two sockets in the directory, whose names
 //! contain this address: a datagram socket for packets, and a listening socket for streams.
 //!
 //! Comments explain the less obvious requirements of `Transport`. The program checks the transport
-//! with the library's conformance suite. Then two nodes use it.
+//! with the library's conformance suite, then runs two nodes on it.
 //!
 //! ```text
 //! cargo run --release --example custom_transport

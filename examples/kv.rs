@@ -1,10 +1,10 @@
 //! A replicated map on member state. Every node has the whole map, and accepts writes at any time.
 //!
-//! A node publishes its writes in its member state, and merges the states of all members. So a
+//! A node publishes its writes in its member state, and merges the states of all members, so a
 //! write also reaches nodes that join later or were cut off. When a member goes, the others publish
 //! its entries.
 //!
-//! Writes of one key are ordered by a counter, and then by the writer's name. So the last writer
+//! Writes of one key are ordered by a counter, and then by the writer's name, so the last writer
 //! wins on all nodes, whatever the order of arrival. A deleted key leaves a tombstone, so that an
 //! older write does not return.
 //!

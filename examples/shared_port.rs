@@ -4,7 +4,7 @@
 //! the response, the connection belongs to the transport. The route is open to every client, so the
 //! nodes encrypt with a key.
 //!
-//! The program starts three services, and reads the route `/members` of each. Then one service
+//! The program starts three services, and reads the route `/members` of each. Next, one service
 //! leaves.
 //!
 //! ```text

@@ -1,6 +1,6 @@
 //! One job in a cluster, which never runs on two members at once.
 //!
-//! The placement chooses a candidate, but each side of a partition has its own. So the candidate
+//! The placement chooses a candidate, but each side of a partition has its own, so the candidate
 //! also needs a lease from a majority of fixed voters. Any two majorities share a voter, and a
 //! voter grants the lease to one process at a time.
 //!

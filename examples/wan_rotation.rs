@@ -1,7 +1,7 @@
 //! An encrypted cluster in three regions: QUIC, a join key, a schedule of rotations, and metrics.
 //!
 //! The join key is the only secret that a host needs. The cluster encrypts with traffic keys that
-//! it creates itself, and replaces on the schedule. So no rotation changes a file on any host.
+//! it creates itself, and replaces on the schedule, so no rotation changes a file on any host.
 //!
 //! All nodes of this program run on loopback. In production, each host calls `start` once.
 //!

@@ -1,6 +1,6 @@
 //! The overhead of encryption and decryption over the cipher alone, in percent.
 //!
-//! The cases alternate in short batches, and the fastest batch of each is compared. So other
+//! The cases alternate in short batches, and the fastest batch of each is compared, so other
 //! programs on the machine disturb all cases in the same way, or none. Use this for ratios, and
 //! `layers` for distributions.
 #![allow(missing_docs, clippy::print_stdout)]

@@ -1,1 +1,1 @@
-//! Runnable examples; see the files beside `Cargo.toml`.
+//! Runnable examples; see the files next to `Cargo.toml`.

@@ -1,7 +1,7 @@
 //! The replicated state of an application: the number of updates of each process. States merge by
 //! the higher number.
 //!
-//! A process that restarts has lost its state. It continues to count, so each number stands for one
+//! A process that restarts has lost its state. It continues to count, so each number identifies one
 //! update.
 
 use std::collections::BTreeMap;

@@ -16,7 +16,7 @@ pub(crate) fn parse_bind(text: &str) -> Result<SocketAddr, String> {
     with_default(text, DEFAULT_PORT)
 }
 
-/// A missing port is 0, which stands for the bound port.
+/// A missing port is 0, meaning the bound port.
 pub(crate) fn parse_advertise(text: &str) -> Result<SocketAddr, String> {
     with_default(text, 0)
 }

@@ -30,7 +30,7 @@ impl Refusal {
         Self::Bad(format!("error: {}", clean(&without_keys(&text))))
     }
 
-    /// Names the entries of the settings file instead of the flags that they stand for.
+    /// Replaces flag names with the equivalent config file entries.
     pub(super) fn with_names_of(self, flags: &FileFlags) -> Self {
         match self {
             Self::Bad(line) => Self::Bad(flags.rename_in(&line)),

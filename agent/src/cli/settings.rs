@@ -1,7 +1,7 @@
 //! The settings that result from the settings file and the flags.
 //!
 //! The file gives the library's tables, and the flags change them. The agent validates the result,
-//! and only then reads keys and certificates. So a flag can replace a missing file, and invalid
+//! and only then reads keys and certificates, so a flag can replace a missing file, and invalid
 //! settings create no keyring file.
 
 use std::path::Path;

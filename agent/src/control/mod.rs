@@ -52,7 +52,7 @@ enum Flow {
 impl Agent {
     /// Executes commands until the agent has to stop. Reports the first attempt to join the seeds.
     ///
-    /// If the flag `--join` names seeds, the agent executes commands only after this report. So a
+    /// If the flag `--join` names seeds, the agent executes commands only after this report, so a
     /// script can pipe in commands that need the other members.
     pub(crate) async fn serve(
         &self,

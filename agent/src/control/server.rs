@@ -158,7 +158,7 @@ mod unix {
             }
             Err(_) => {}
         }
-        // The socket gets its name only when it has its mode. So nobody can connect to it before.
+        // The socket gets its name only when it has its mode, so nobody can connect to it before.
         let unnamed = temporary_path(path);
         let listener = UnixListener::bind(&unnamed)?;
         let named = fs::set_permissions(&unnamed, Permissions::from_mode(0o600))

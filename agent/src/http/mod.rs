@@ -1,7 +1,7 @@
 //! The routes of `--http`: the status page with its data ([`status`]), metrics for Prometheus
 //! ([`exporter`]), and the probes of an orchestrator ([`readiness`]).
 //!
-//! There is no authentication: everybody who can connect can read. So requests cannot change
+//! There is no authentication: everybody who can connect can read, so requests cannot change
 //! anything. Data from the network is not trusted:
 //!
 //! - Names and meta of members are sent as JSON or plain text. The page puts them into text nodes

@@ -54,7 +54,7 @@ impl Readiness {
         if let Some(finding) = findings.iter().find(cannot_join) {
             return Err(finding.to_string());
         }
-        // Any peer can cause a finding about keys or certificates. So it counts only if this node
+        // Any peer can cause a finding about keys or certificates, so it counts only if this node
         // has lost its members.
         let is_cut_off =
             |it: &Finding| matches!(it, Finding::Isolated { .. } | Finding::LostAllMembers { .. });

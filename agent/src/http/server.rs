@@ -32,8 +32,8 @@ pub(crate) struct Limits {
     pub(crate) head_timeout: Duration,
 }
 
-/// Opens the port. `[::]` stands for all addresses of both IP versions, or for all of IPv4 on a
-/// system without IPv6.
+/// Opens the port. `[::]` binds all addresses of both IP versions, or for all of IPv4 on a system
+/// without IPv6.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(listen_with(addr, |local| ip::listen_tcp(local, LISTEN_BACKLOG))?)
 }
@@ -48,8 +48,8 @@ fn listen_with<L>(addr: SocketAddr, listen: impl Fn(Local) -> io::Result<L>) -> 
     }
 }
 
-/// Serves requests until `stop` is ready. Then it accepts no more connections, and waits for the
-/// open ones.
+/// Serves requests until `stop` is ready, then stops accepting connections and waits for the open
+/// ones.
 pub(crate) async fn serve(
     listener: TcpListener,
     routes: Router,

@@ -256,8 +256,8 @@ impl PageData {
         message("snapshot", &snapshot).map(|message| message.retry(RECONNECT_DELAY))
     }
 
-    /// Sends all changes to the viewers, until the node is shut down. Then the streams of the
-    /// viewers end.
+    /// Sends all changes to the viewers, until the node is shut down, at which point the streams of
+    /// the viewers end.
     pub(crate) async fn publish(
         &self,
         exporter: Arc<Exporter>,

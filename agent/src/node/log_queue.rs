@@ -1,6 +1,6 @@
 //! The queue between the log and standard error.
 //!
-//! A write to a full pipe blocks, and a blocked node is declared dead. So a separate thread writes.
+//! A write to a full pipe blocks, and a blocked node is declared dead, so a separate thread writes.
 //! Lines that exceed the queue are dropped and counted.
 
 use std::collections::VecDeque;

@@ -16,8 +16,8 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports that the agent is ready when it has members, or its first attempt to join has ended.
 ///
-/// So services that need the cluster start when this node lists the other members. The agent is
-/// also ready if no seed answered, since it may be the first node. From then on, the status
+/// This lets services that need the cluster start once this node lists the other members. The agent
+/// is also ready if no seed answered, since it may be the first node. From then on, the status
 /// follows the member count.
 pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
     tokio::spawn(async move {

@@ -47,7 +47,8 @@ enum Value {
     Present {
         bytes: usize,
         text: String,
-        /// The exact value if it is not UTF-8. Then `text` has U+FFFD for the invalid bytes.
+        /// The exact value if it is not UTF-8, in which case `text` has U+FFFD for the invalid
+        /// bytes.
         #[serde(skip_serializing_if = "Option::is_none")]
         base64: Option<String>,
     },

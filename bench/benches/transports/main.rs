@@ -1,7 +1,7 @@
 //! Compares the transports, which all do the same work. Small reliable messages also have a column
 //! for Go `memberlist`.
 //!
-//! Each figure comes from one process on loopback, whose two ends share the cores. So compare only
+//! Each figure comes from one process on loopback, whose two ends share the cores, so compare only
 //! the columns of one run. Name parts of the table to run only those: `-- ping bulk`. With
 //! `--json`, each row is one JSON object, which the command `bench measure transports` reads.
 #![allow(missing_docs, clippy::print_stdout)]

@@ -1,8 +1,8 @@
 //! The protocol between the benchmark and the program of a library: one JSON object a line.
 //!
-//! The program first sends a [`Hello`]. Then it reads each [`Command`] and answers it, until the
-//! end of its standard input. Nodes are numbered from 0 and named `node-0`, `node-1`, …; node 0 is
-//! the seed.
+//! The program first sends a [`Hello`], then reads each [`Command`] and answers it, until the end
+//! of its standard input. Nodes are numbered from 0 and named `node-0`, `node-1`, …; node 0 is the
+//! seed.
 
 use std::net::SocketAddr;
 

@@ -32,7 +32,7 @@ pub fn lose_packets(process: u32, percent: u8) -> Result<(), String> {
 
 /// Drops the datagrams between two groups of ports in the network of a process, for this time.
 ///
-/// The source port of a TCP connection does not show its node. So no new connection succeeds,
+/// The source port of a TCP connection does not show its node, so no new connection succeeds,
 /// within a side either.
 ///
 /// # Errors

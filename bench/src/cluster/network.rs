@@ -34,7 +34,7 @@ pub enum Network {
 impl Network {
     /// Returns the addresses of a node.
     ///
-    /// The kernel sends packets for its own addresses over the loopback device. So a node of the
+    /// The kernel sends packets for its own addresses over the loopback device, so a node of the
     /// WAN advertises an address in another subnet, which is routed to the relay. The relay
     /// exchanges the two subnets in each packet.
     ///

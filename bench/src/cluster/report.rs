@@ -101,7 +101,7 @@ fn output_of(program: &mut Process) -> String {
     text.unwrap_or_default()
 }
 
-/// Returns the figures of a run. `None` stands for a figure that was requested and not reached.
+/// Returns the figures of a run. `None` marks a figure that was requested and not reached.
 type Figures = fn(&Run) -> Vec<Option<f64>>;
 
 /// A row of the table. It shows the median of a figure of all runs. Less is better.

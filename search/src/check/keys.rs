@@ -213,8 +213,8 @@ fn check_open(sample: &Sample<'_>, Command { by, kind, began, .. }: &Command) {
 
 /// Marks the processes that all others list as established.
 ///
-/// A process becomes established only beside an established one, or while the cluster forms.
-/// Otherwise its cluster may have no record of the failed members.
+/// A process becomes established only in the presence of an established one, or while the cluster
+/// forms. Otherwise its cluster may have no record of the failed members.
 fn establish(sample: &Sample<'_>) {
     let is_established = |process: &Process| process.is_established.get();
     let is_forming = !sample.processes.iter().any(|it| is_established(it))

@@ -139,9 +139,9 @@ pub(crate) enum Promise {
     /// take longer than a minute, as with the backoff of seeds, the check waits for that limit
     /// instead.
     WrongViewIsUnhealthy,
-    /// A node without a fault is healthy, also beside a member that has one. In a cut between
-    /// groups, only the smaller side has the fault, unless the cluster has zones and the cuts are
-    /// short. A node may be degraded for 40 probe intervals.
+    /// A node without a fault is healthy, even if another member has one. In a cut between groups,
+    /// only the smaller side has the fault, unless the cluster has zones and the cuts are short. A
+    /// node may be degraded for 40 probe intervals.
     FaultlessIsHealthy,
     /// In the end, the cluster runs few more tasks than a fresh one. No task outlives its node.
     IdleTasks,

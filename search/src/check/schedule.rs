@@ -18,8 +18,8 @@ const STEP_END_TIME: Duration = Duration::from_secs(10);
 
 /// For each process by its id and each key: when a member first encrypted with the key.
 ///
-/// The age that a node reports could be wrong. So the checks pass these times from member to
-/// member themselves. A restart loses them, since the wall clock stands still in virtual time.
+/// The age that a node reports could be wrong, so the checks pass these times from member to member
+/// themselves. A restart loses them, since the wall clock is frozen in virtual time.
 #[derive(Default)]
 pub(super) struct Primaries(RefCell<BTreeMap<(usize, Fingerprint), Duration>>);
 

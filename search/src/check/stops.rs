@@ -43,7 +43,7 @@ pub(super) fn broken_promise(
 fn time_on_wire(world: &World, call: &Call) -> Duration {
     let settings = &world.scenario.settings;
     let round_trip = settings.delay * 2;
-    // A message of the same size travels beside each request.
+    // A message of the same size accompanies each request.
     let windows = if settings.uses_quic() { 2 * call.bytes / INITIAL_WINDOW_BYTES } else { 0 };
     transfer(call.bytes, round_trip) + round_trip * windows as u32 + RETRANSMISSION_TIME
 }

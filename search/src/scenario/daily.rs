@@ -142,7 +142,7 @@ impl Day<'_> {
     }
 
     fn restart_all(&mut self) {
-        // No node runs that could record the last leaves. So a name that does not return looks like
+        // No node runs that could record the last leaves, so a name that does not return looks like
         // a member behind a partition, whose keys must stay.
         let needs_all_names = self.settings.has_keyring_files && !self.settings.has_join_key;
         for slot in self.running.clone() {

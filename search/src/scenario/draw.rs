@@ -57,7 +57,7 @@ enum Class {
     Keys,
 }
 
-/// A class that stands twice in one of these lists is drawn twice as often.
+/// A class that appears twice in one of these lists is drawn twice as often.
 const FAULTS: [Class; 9] = {
     use Class::*;
     [Loss, Loss, Delay, Delay, HalfBlock, Flap, Partition, Throttle, Pause]

@@ -2,7 +2,7 @@
 //! compare them.
 //!
 //! The actual state comes from the actions on the processes, and from what each process announces.
-//! The views are rebuilt from events alone, as an application does it. So a missing or wrong event
+//! The views are rebuilt from events alone, as an application does it, so a missing or wrong event
 //! shows as a difference between the view and the state machine's table.
 
 use std::collections::{BTreeMap, BTreeSet};

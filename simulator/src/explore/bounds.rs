@@ -41,8 +41,8 @@ pub fn suspicion(config: &Config, n: usize) -> Duration {
 /// Returns the time after which no member lists a crashed or departed member as alive.
 ///
 /// Every member detects the crash within a probe round, and declares the crashed member dead when
-/// the suspicion ends. An update from before the crash can clear one suspicion. Then the same time
-/// passes again.
+/// the suspicion ends. An update from before the crash can clear one suspicion, in which case the
+/// same time passes again.
 pub fn removal(config: &Config, n: usize) -> Duration {
     (probe_round(config, n) + longest_probe(config) + suspicion(config, n)) * 2
 }
@@ -52,7 +52,7 @@ pub fn removal(config: &Config, n: usize) -> Duration {
 ///
 /// Suppose that each other member has sent `k` probes. One member has not probed the crashed one
 /// with probability `e^(−k/(n−1))` at most, wherever it started in its ring: with `a` probes in one
-/// ring and `b` in the next, the probability is `(1 − a/(n−1)) (1 − b/(n−1))`. So none of the
+/// ring and `b` in the next, the probability is `(1 − a/(n−1)) (1 − b/(n−1))`, so none of the
 /// `n − 1` members has probed it with probability `e^(−k)` at most. The first probe of the crashed
 /// member fails after one interval, which the health score lengthens.
 pub fn detection(config: &Config, n: usize, health: u32) -> Duration {
@@ -76,9 +76,10 @@ pub fn reunion(config: &Config, n: usize) -> Duration {
 
 /// Returns the time from equal views until all copies of member state are current.
 ///
-/// Pulls from the phase with faults may still have to time out. Then the longest backoff of 32
-/// gossip intervals may follow. A ping shows the difference, and degraded nodes ping less often. In
-/// a mixed cluster, a node may lack the run id of a member until it has probed this member twice.
+/// Pulls from the phase with faults may still have to time out. After that, the longest backoff of
+/// 32 gossip intervals may follow. A ping shows the difference, and degraded nodes ping less often.
+/// In a mixed cluster, a node may lack the run id of a member until it has probed this member
+/// twice.
 pub fn member_state(scenario: &Scenario) -> Duration {
     let config = &scenario.config;
     let probes = match scenario.wire {
@@ -95,7 +96,7 @@ pub fn member_state(scenario: &Scenario) -> Duration {
 /// without gossip.
 ///
 /// In each tick, a member with the update sends it to `f = gossip_nodes · members/names` running
-/// members. `names` counts all names in the gossip ring, including dead ones. So in a mean field,
+/// members. `names` counts all names in the gossip ring, including dead ones, so in a mean field,
 /// the number of members with the update grows by the factor `1 + f` in each tick. A generation
 /// takes a tick and the `delay` of a packet.
 ///
@@ -141,7 +142,7 @@ pub fn reaping(config: &Config, n: usize) -> Duration {
 /// Returns the time after which every member has tried to reconnect to every failed member.
 ///
 /// With `f` failed and `a` live members, a tick tries one of the failed members with probability
-/// `min(1, f/a)`. So it tries a given failed member with probability `1/n` at least. The
+/// `min(1, f/a)`, so it tries a given failed member with probability `1/n` at least. The
 /// probability that `t` ticks do not try this member is `e^(−t/n)` at most. After
 /// `n (2 ln n + ln 1/ε)` ticks, all `n²` pairs were tried, except with probability [`EPSILON`].
 pub fn reconnect(config: &Config, n: usize) -> Duration {

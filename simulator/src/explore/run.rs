@@ -242,7 +242,7 @@ impl Run<'_> {
         disagreement(&self.world)
     }
 
-    /// Sends broadcasts from the first and the last member. All members must receive them. So this
+    /// Sends broadcasts from the first and the last member. All members must receive them, so this
     /// sends no more than fit the queues.
     fn broadcast_in_the_calm(&mut self) {
         let members = self.world.processes().iter().filter(|process| process.is_member());

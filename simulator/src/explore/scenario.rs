@@ -114,7 +114,7 @@ impl Fault {
     }
 }
 
-/// Fault classes with a random generator of their own. So the rest of a seed's scenario does not
+/// Fault classes with a random generator of their own, so the rest of a seed's scenario does not
 /// depend on them.
 const LATER_FAULTS: [(Fault, u64); 5] = [
     (Fault::Relocate, 0x4e10_ca7e),

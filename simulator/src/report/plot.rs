@@ -224,7 +224,7 @@ fn draw(area: &Drawing<'_>, chart: &Chart) -> Result<(), DrawingError> {
     draw_legend(&legend, &chart.series)
 }
 
-/// Draws the legend beside the plot, so that it covers no line.
+/// Draws the legend next to the plot, so that it covers no line.
 fn draw_legend(area: &Drawing<'_>, series: &[Series]) -> Result<(), DrawingError> {
     for (at, series) in series.iter().enumerate() {
         let (style, y) = (colour(at).stroke_width(2), 52 + 20 * at as i32);

@@ -155,7 +155,7 @@ impl<W: Watch> World<W> {
     /// Sets how long a process needs for each packet of its backlog after a pause.
     ///
     /// With zero, it handles the whole backlog at once, before its timers. Otherwise its timers run
-    /// at once, beside the backlog.
+    /// at once, concurrently with the backlog.
     pub fn set_service_time(&mut self, id: ProcessId, time: Duration) {
         self.processes[id as usize].service_time = time;
     }

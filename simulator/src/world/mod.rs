@@ -1,7 +1,7 @@
 //! The simulated world: processes, network and clock.
 //!
 //! Events happen in the order of their times. Events with the same time happen in the order in
-//! which they were scheduled. One seed determines all random numbers. So the same seed and the same
+//! which they were scheduled. One seed determines all random numbers, so the same seed and the same
 //! calls give the same run, byte for byte. The [trace](crate::trace) shows this.
 
 mod carry;
@@ -45,7 +45,7 @@ pub struct World<W: Watch = ()> {
     events: BinaryHeap<Reverse<Scheduled>>,
     serial: u64,
     now: Time,
-    /// The instant that stands for `Time::ZERO` in the state machines.
+    /// The instant that represents `Time::ZERO` in the state machines.
     epoch: Instant,
     rng: StdRng,
     records: SharedRecords,

@@ -4,7 +4,7 @@
 //! `127.2.x.y` in the other.
 //!
 //! The transport does not bind outgoing TCP connections, so Linux would give all of them the source
-//! 127.0.0.1. So each half runs on threads with a file system user id of their own, which their
+//! 127.0.0.1, so each half runs on threads with a file system user id of their own, which their
 //! sockets inherit. A routing rule for that id selects the address of the half's first node as the
 //! source.
 

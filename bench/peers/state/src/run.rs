@@ -25,7 +25,7 @@ pub enum Library {
 /// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub enum Part {
-    /// Traffic and memory in the steady state, beside a cluster without state.
+    /// Traffic and memory in the steady state, compared with a cluster without state.
     Idle,
     /// The time until one change is at all members.
     Change,

@@ -1,6 +1,6 @@
 //! The slices that run the scenario of the command `cluster`.
 //!
-//! Each run has its own process and network namespace. So its CPU time and traffic are counted
+//! Each run has its own process and network namespace, so its CPU time and traffic are counted
 //! separately, and the sockets of earlier runs take none of its ports.
 
 use std::thread::{scope, sleep};

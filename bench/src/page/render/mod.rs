@@ -18,7 +18,7 @@ use super::figure::{Column, Figure};
 use super::results::{AllResults, Results, Slice};
 use crate::plot::{self, Plot};
 
-/// The line of the README after which its table stands.
+/// The README line that precedes the table.
 const README_MARK: &str = "<!-- `bench page` writes this table. -->\n\n";
 const README_COLUMNS: [Column; 3] = [Column::Net, Column::Quic, Column::Go];
 /// The README's rows. They include each row in which Go is best.

@@ -40,7 +40,7 @@ fn all_agree(world: &World) -> bool {
 }
 
 /// Returns whether each side has declared the other one dead. An isolated member has a high health
-/// score, and needs hours to declare all others dead. So if one member is isolated, only the views
+/// score, and needs hours to declare all others dead, so if one member is isolated, only the views
 /// of the other members count.
 fn have_declared_each_other_dead(world: &World, cut_off: ProcessId) -> bool {
     let is_dead_or_reaped = |of: ProcessId, in_: ProcessId| {

@@ -3,7 +3,7 @@
 //! A false positive arises like this. A member blocks while its ping waits to be sent. When it
 //! continues, the ping goes out, but the probe's time is already over, so the member suspects its
 //! healthy target. If it blocks again before the refutation arrives, the suspicion expires, and the
-//! member declares the target dead. So false positives need anomalies that outlast a suspicion,
+//! member declares the target dead, so false positives need anomalies that outlast a suspicion,
 //! with short healthy intervals between them.
 //!
 //! With a service time, a short healthy interval ends while refutations still wait, so short

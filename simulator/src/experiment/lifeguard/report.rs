@@ -1,4 +1,4 @@
-//! The results beside the published figures.
+//! Compares the results with the published figures.
 
 use super::{Grid, Results, Tuning, Variant};
 use crate::report::plot::{Axis, Chart, Series};
@@ -74,7 +74,7 @@ pub fn report(all: &[Results]) -> Report {
 /// another variant.
 ///
 /// The paper also ranks LHA-Suspicion before LHA-Probe. That is no condition here, since this
-/// library's LHA-Probe is stronger than the paper's: see [`Variant::LhaProbe`]. So each of the two
+/// library's LHA-Probe is stronger than the paper's: see [`Variant::LhaProbe`], so each of the two
 /// is compared with SWIM and with the buddy system instead.
 const MAX_FALSE_POSITIVES: [(Variant, f64, Variant); 5] = [
     (Variant::Lifeguard, 5.0, Variant::Swim),

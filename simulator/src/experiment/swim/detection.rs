@@ -36,7 +36,7 @@ pub struct Detection {
 
 /// Returns the mean number of periods, by the paper's formula and exactly for round robin.
 ///
-/// A prober selects a given member with equal probability in each of the next `n − 1` periods. So
+/// A prober selects a given member with equal probability in each of the next `n − 1` periods, so
 /// after `k` periods, none of `n − 1` probers has selected it with probability
 /// `(1 − k/(n−1))^(n−1)`. The mean is the sum of these probabilities.
 pub fn expected_periods(members: usize) -> (f64, f64) {

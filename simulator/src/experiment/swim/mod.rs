@@ -1,7 +1,7 @@
 //! The results of the SWIM paper (Das, Gupta, Motivala 2002): the time to the first probe of a
 //! crashed member, the load of each member, and the spread of an update.
 //!
-//! Periods are counted as whole numbers. So a crash within a period is detected in the next one at
+//! Periods are counted as whole numbers, so a crash within a period is detected in the next one at
 //! the earliest. Members probe at different times, as real members do.
 
 mod detection;

@@ -33,7 +33,7 @@ enum Load {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Named {
     All,
-    /// Every second one. The others stand for nodes of release 0.1.0.
+    /// Every second one. The others simulate nodes of release 0.1.0.
     Half,
 }
 
@@ -256,7 +256,7 @@ fn gates_of(case: &Case, without: &Total, with: &Total) -> Vec<Gate> {
         let most = if case.named == Named::All { 1.0 } else { 1.1 };
         let median = with.median / without.median;
         gates.push(Gate::within(&name("median time, ratio"), median, 0.0, most));
-        // If packets are lost, one in a hundred broadcasts waits for a gossip tick. So their
+        // If packets are lost, one in a hundred broadcasts waits for a gossip tick, so their
         // percentile varies.
         if case.load == Load::Updates {
             let late = with.p99 / without.p99;

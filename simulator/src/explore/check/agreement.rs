@@ -10,7 +10,7 @@ use crate::world::{Watch, World};
 
 /// Returns whether a record equals the announcement of its member.
 ///
-/// Go's format has no extensions. So they can be missing, and a process with this format cannot
+/// Go's format has no extensions, so they can be missing, and a process with this format cannot
 /// replace those of its earlier run.
 fn is_same(seen: &Node, own: &Node, format: WireFormat) -> bool {
     let extensions = seen.extensions.is_empty()

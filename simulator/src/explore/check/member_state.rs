@@ -1,5 +1,5 @@
 //! Each copy of a member's map equals one version of the owner's map, and its version never falls
-//! within the owner's run. So no deleted key returns, and no batch is split. A member that is gone
+//! within the owner's run, so no deleted key returns, and no batch is split. A member that is gone
 //! has no map.
 //!
 //! At the end of each phase, all copies must be current.
@@ -12,7 +12,7 @@ use super::{Check, CheckContext, Verdict};
 use crate::process::Process;
 use crate::world::{Watch, World};
 
-/// The key under which each map has the number of its process's start. So the check does not rely
+/// The key under which each map has the number of its process's start, so the check does not rely
 /// on run ids.
 pub(crate) const RUN_KEY: &str = "run";
 
