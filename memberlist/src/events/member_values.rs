@@ -47,7 +47,8 @@ impl<V: Clone + PartialEq> MemberValues<V> {
 
     /// Waits for the next change. Returns `None` after shutdown.
     ///
-    /// If the future is dropped, no change is lost.
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never loses a change.
     pub async fn next(&mut self) -> Option<ValueChange<V>> {
         StreamExt::next(self).await
     }

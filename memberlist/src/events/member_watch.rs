@@ -36,6 +36,9 @@ impl MemberWatch {
     ///
     /// The first call returns immediately. Later calls wait until a member joins, departs, or
     /// changes its state, address, metadata or steadiness. Changes between calls are coalesced.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never loses a change.
     pub async fn changed(&mut self) -> Option<Vec<Member>> {
         self.next().await
     }

@@ -23,6 +23,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it only reads.
     pub async fn health(&self) -> Result<Health, Closed> {
         let others = self.inner.shared.keys.max_hosts_with_other_keys();
         let (mut health, is_outside) =
@@ -73,6 +76,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it only reads.
     pub async fn explain(&self, name: &str) -> Result<Option<Explanation>, Closed> {
         let name = name.to_owned();
         let found = self.commands().call(move |machine, now| machine.explain(&name, now)).await?;
@@ -101,6 +107,9 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails if `name` isn't a live member, or doesn't respond within
     /// [`probe_timeout`](memberlist_protocol::Config::probe_timeout).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, although the ping may still be sent.
     pub async fn ping(&self, name: &str) -> Result<Duration, PingError> {
         self.inner.check_open()?;
         let peer = self.live_peer(name).ok_or_else(|| PingError::NotAMember(name.to_owned()))?;
@@ -121,6 +130,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it only reads.
     pub async fn round_trips(&self) -> Result<Vec<(NodeId, Duration)>, Closed> {
         self.commands().call(|machine, _| machine.round_trips().collect()).await
     }
@@ -129,6 +141,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it only reads.
     pub async fn stats(&self) -> Result<Stats, Closed> {
         self.commands().call(|machine, _| *machine.stats()).await
     }

@@ -151,6 +151,10 @@ impl<T: Transport> Keys<'_, T> {
     /// # Errors
     /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its
     /// file could not be written.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The keyring may have changed without being saved, so repeat
+    /// the call.
     pub async fn install_here(&self, key: SecretKey) -> Result<Vec<HeldKey>, KeyFailure> {
         self.manager.local.apply(&KeyRequest::Install(key), Origin::Operator).await
     }
@@ -162,6 +166,10 @@ impl<T: Transport> Keys<'_, T> {
     /// # Errors
     /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and
     /// [`KeyFailure::NotSaved`] if the keyring file could not be written.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The keyring may have changed without being saved, so repeat
+    /// the call.
     pub async fn activate_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
         self.manager
             .local
@@ -177,6 +185,10 @@ impl<T: Transport> Keys<'_, T> {
     /// # Errors
     /// Returns [`KeyFailure::Refused`] for the primary key or a join key, and
     /// [`KeyFailure::NotSaved`] if the keyring file could not be written.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The keyring may have changed without being saved, so repeat
+    /// the call.
     pub async fn remove_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
         self.manager
             .reject_join_key(key)
@@ -186,6 +198,9 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Lists the keys on every live member, including members that [can't save](KeyReport::unsaved)
     /// them.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: you only lose the report.
     pub async fn list(&self) -> KeyReport {
         self.manager.list().await
     }
@@ -208,10 +223,33 @@ impl<T: Transport> Keys<'_, T> {
     /// [`KeyReport::resumed`]. It never ends with a key that a [given-up](Self::give_up) member may
     /// have.
     ///
+    /// ```
+    /// # use memberlist::{Config, Memberlist};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::time::Duration;
+    /// # use memberlist::security::{KeySize, Keyring, SecretKey};
+    /// # let mut config = Config::local("a");
+    /// # config.protocol.probe_interval = Duration::from_millis(400);
+    /// # config.protocol.probe_timeout = Duration::from_millis(150);
+    /// # let keyring = Keyring::new(SecretKey::generate(KeySize::Bits256)?);
+    /// # config.encryption = Some(memberlist::Encryption::new(keyring));
+    /// # let node = Memberlist::bind("127.0.0.1:0", config).await?;
+    /// let keys = node.keys().expect("encryption is configured");
+    /// let (new_key, report) = keys.rotate().await?;
+    /// println!("{} members now use {new_key}", report.answers.len());
+    /// assert_eq!(keys.local()[0].fingerprint, new_key);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// See [`rotate_to`](Self::rotate_to). Call this method again to resume with the same key. A
     /// rotation blocked by failed members can be resumed from any member. After
     /// [`KeysError::Cancelled`], the next call generates a different key.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The rotation may stop at any step, but no live member is cut
+    /// off. Call this method again to finish it.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         self.manager.rotate().await
     }
@@ -248,6 +286,10 @@ impl<T: Transport> Keys<'_, T> {
     ///   is another one.
     /// - [`KeysError::JoinKey`] if `key` is a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The rotation may stop at any step; pass the same key again
+    /// to finish it.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         self.manager.rotate_to(key).await
     }
@@ -256,6 +298,10 @@ impl<T: Transport> Keys<'_, T> {
     ///
     /// [Join keys](crate::Encryption::join_keys) are never sent, so passing one only lists the
     /// keys.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The key may be installed on only some members, so repeat the
+    /// call.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
         self.manager.install(key).await
     }
@@ -277,6 +323,10 @@ impl<T: Transport> Keys<'_, T> {
     ///   restarts. A forced activation skips this check.
     /// - [`KeysError::JoinKey`] for a join key, unless the activation is forced.
     /// - [`KeysError::Left`] if this node has left the cluster.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The key may be primary on only some members, so repeat the
+    /// call.
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.manager.activate(key).await
     }
@@ -303,6 +353,10 @@ impl<T: Transport> Keys<'_, T> {
     ///   this check.
     /// - [`KeysError::JoinKey`] for a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The key may be retired or removed on only some members, so
+    /// repeat the call.
     pub async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.manager.remove(key).await
     }
@@ -322,6 +376,9 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::NotFailed`] if a name is not that of a [failed](KeyReport::failed) member or
     ///   an unreachable seed. Nothing changes then.
     /// - [`KeysError::Left`] if this node has left the cluster.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The change may have reached only some members.
     pub async fn give_up(&self, names: &[impl AsRef<str>]) -> Result<KeyReport, KeysError> {
         let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
         self.manager.give_up(&names).await

@@ -46,6 +46,9 @@ impl Memberlist {
     ///
     /// # Errors
     /// Fails if the address can't be bound or the config is invalid.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it completes on its first poll.
     pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
         Builder::new(config).bind(addr).await
     }
@@ -59,6 +62,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails if the config is invalid.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it completes on its first poll.
     pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
         Builder::new(config).start(transport).await
     }
@@ -87,11 +93,17 @@ impl<T: Transport> Memberlist<T> {
     /// Link-local IPv6 addresses (`fe80::…`) don't work, because members share addresses with each
     /// other and these are valid on only one interface.
     ///
-    /// ```no_run
-    /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
-    /// for seed in node.join(["10.0.0.1", "seed.example.com:8000", "[2001:db8::1]:7946"]).await? {
-    ///     println!("{}: joined {}", seed.seed, seed.is_joined());
+    /// ```
+    /// # use memberlist::{Config, Memberlist};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let seed = Memberlist::bind("127.0.0.1:0", Config::lan("a")).await?;
+    /// # let node = Memberlist::bind("127.0.0.1:0", Config::lan("b")).await?;
+    /// // Strings work too: "10.0.0.1", "seed.example.com:8000" or "[2001:db8::1]:7946".
+    /// for result in node.join([seed.addr()]).await? {
+    ///     println!("{}: joined {}", result.seed, result.is_joined());
     /// }
+    /// assert_eq!(node.member_count(), 2);
     /// # Ok(()) }
     /// ```
     ///
@@ -105,6 +117,10 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails if no seed admits this node. Each attempt records why it failed, such as
     /// [`ExchangeError::Rejected`](memberlist_protocol::ExchangeError::Rejected).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. Dropping the future aborts the attempts in progress, but a
+    /// seed may already have admitted this node. You can call it again.
     pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
         self.inner.join(&seeds.into_texts()).await
     }
@@ -124,6 +140,26 @@ impl<T: Transport> Memberlist<T> {
     /// Every subscriber receives every later event. If one falls more than
     /// [`event_capacity`](crate::Config::event_capacity) events behind, its backlog is replaced by
     /// a new snapshot that reports how many it missed.
+    ///
+    /// ```
+    /// # use memberlist::{Config, Memberlist};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = Memberlist::bind("127.0.0.1:0", Config::lan("a")).await?;
+    /// use memberlist::Event;
+    ///
+    /// let mut events = node.subscribe();
+    /// while let Some(event) = events.next().await {
+    ///     match event {
+    ///         Event::Snapshot { members, .. } => println!("{} known members", members.len()),
+    ///         Event::Joined(member) => println!("{} joined", member.name()),
+    ///         Event::Left(member) => println!("{} left or failed", member.name()),
+    ///         _ => {}
+    ///     }
+    /// #   break;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn subscribe(&self) -> Subscription {
         let shared = &self.inner.shared;
         let capacity = Capacity { events: self.inner.config.event_capacity, others: None };
@@ -150,9 +186,26 @@ impl<T: Transport> Memberlist<T> {
     /// [member state](crate::guide::applications#member-state) changes and
     /// [deferred metadata](Self::update_meta).
     ///
+    /// ```
+    /// # use memberlist::{Config, Memberlist};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::time::Duration;
+    /// # let node = Memberlist::bind("127.0.0.1:0", Config::lan("a")).await?;
+    /// if let Err(error) = node.leave(Duration::from_secs(5)).await {
+    ///     eprintln!("{error}");
+    /// }
+    /// node.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// [`LeaveError`] reports what couldn't be sent in time. The node has left regardless. An
     /// undelivered response isn't an error if the requester has also left.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The node may already have left, and keeps announcing that
+    /// while it runs. Call this method again before you shut it down.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         let began = Instant::now();
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
@@ -206,10 +259,13 @@ impl<T: Transport> Memberlist<T> {
     /// 2. It rejects new reliable messages, which their senders retry, and waits up to 1 s for its
     ///    last responses and receipts to arrive.
     ///
-    /// Dropping the future during these waits stops the node immediately.
-    ///
     /// With no handler running, the first wait ends early once all undelivered responses are
     /// overdue: older than that limit, plus 1 s per 2 kB of their total size.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. Dropping the future during the waits above stops the node
+    /// immediately. At other points, the node may keep running or its port may still be in use, so
+    /// call this method again.
     pub async fn shutdown(&self) {
         self.inner.drain_requests().await;
 
@@ -224,6 +280,9 @@ impl<T: Transport> Memberlist<T> {
     /// A node stops when any clone calls [`shutdown`](Self::shutdown), or when its task panics. Use
     /// this in a `select!` to stop your own tasks along with it. The waiting task holds a handle,
     /// so dropping all the others won't stop the node.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never stops a running node.
     pub async fn wait_for_shutdown(&self) {
         self.inner.shared.hub.closed().await;
         // After a panic, the transport is still open.
@@ -255,6 +314,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: the join continues in the background.
     pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
         self.inner.check_open()?;
         loop {
@@ -284,6 +346,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. It may still take effect, and repeating it is harmless.
     pub async fn stop_reconnecting(&self, name: &str) -> Result<(), Closed> {
         let name = name.to_owned();
         self.commands().call(move |machine, _| machine.stop_reconnecting(&name)).await
@@ -303,10 +368,13 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the current protocol config.
     ///
-    /// To change them, see [`reconfigure`](Self::reconfigure).
+    /// To change it, see [`reconfigure`](Self::reconfigure).
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it only reads.
     pub async fn settings(&self) -> Result<memberlist_protocol::Config, Closed> {
         self.commands().call(|machine, _| machine.config().clone()).await
     }
@@ -337,6 +405,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails without changing anything if a setting is invalid or requires a restart.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The new config may still be applied, though never in part.
     pub async fn reconfigure(
         &self,
         settings: memberlist_protocol::Config,

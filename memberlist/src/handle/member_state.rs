@@ -34,6 +34,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// The same as for [`update_state`](Self::update_state).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The change may still be applied.
     pub async fn set_state(
         &self,
         key: impl Into<String>,
@@ -46,6 +49,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// The same as for [`update_state`](Self::update_state).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The change may still be applied.
     pub async fn delete_state(&self, key: impl Into<String>) -> Result<(), StateError> {
         self.update_state(StateBatch::new().delete(key)).await
     }
@@ -59,6 +65,9 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails if a key, a value, this node's map or all maps combined would exceed their size limit,
     /// if this node uses only HashiCorp's format, or after shutdown. No keys change on failure.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. The batch may still be applied, though never in part.
     pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
         let updating = self.commands().ask(|reply| Command::UpdateState(batch, reply));
         updating.await.unwrap_or(Err(StateError::Closed))

@@ -52,7 +52,7 @@ macro_rules! handle {
         ///
         /// Synchronous methods such as [`members`](Self::members) never wait for the node, so they
         /// are safe to call from a delegate. You can drop any future at any time, although that
-        /// doesn't undo what it has already done. Dropping a join stops the dialling.
+        /// doesn't undo what it has already done. See each method's cancel safety section.
         ///
         /// ```
         /// use std::time::Duration;

@@ -116,6 +116,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails if that takes longer than `max_time`, or after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, but each call restarts the timeout.
     pub async fn wait_for_members(
         &self,
         count: usize,
@@ -174,6 +177,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails if that takes longer than `max_time`, or after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, but each call restarts the timeout.
     pub async fn wait_until_settled(&self, max_time: Duration) -> Result<(), WaitError> {
         let settling = async {
             let mut backoff = Backoff::default();
@@ -199,6 +205,9 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// Fails after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: merging continues in the background.
     pub async fn wait_for_remote_states(&self) -> Result<(), Closed> {
         self.inner.check_open()?;
         let (fence, mut passed) = mpsc::channel(1);

@@ -4,6 +4,7 @@
 mod scenarios;
 
 mod applications;
+mod cancel_safety;
 mod failures;
 mod joins;
 mod keys;

@@ -32,6 +32,9 @@ impl fmt::Debug for Messages {
 
 impl Messages {
     /// Returns the next message, or `None` after shutdown.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future never loses a message.
     pub async fn next(&mut self) -> Option<UserMessage> {
         Some(self.0.recv().await?.message)
     }

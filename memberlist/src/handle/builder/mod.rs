@@ -158,6 +158,9 @@ impl Builder {
     ///
     /// # Errors
     /// Fails if the config is invalid, in which case the transport is dropped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it completes on its first poll.
     pub async fn start<T: Transport>(self, transport: T) -> Result<Memberlist<T>, StartError> {
         let transport = Arc::new(transport);
         let sender = Arc::clone(&transport);
@@ -315,6 +318,9 @@ impl Builder {
     ///
     /// # Errors
     /// Fails if the address can't be bound or the config is invalid.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it completes on its first poll.
     pub async fn bind(self, addr: impl ToSocketAddrs) -> Result<Memberlist, StartError> {
         let mut bound = Err(memberlist_transport_net::BindError::NoBindAddress);
         for addr in addr.to_socket_addrs().map_err(StartError::BindAddress)? {
