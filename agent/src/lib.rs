@@ -122,7 +122,7 @@ pub fn main() -> ExitCode {
     };
     let log = match start_logging() {
         Ok(log) => log,
-        Err(error) => return fail(&format!("could not start the log: {error}")),
+        Err(error) => return fail(&format!("could not initialize logging: {error}")),
     };
     let status = load_and_run(&args, log);
     flush_log();

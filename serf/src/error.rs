@@ -42,7 +42,7 @@ pub enum SendError {
         limit: usize,
     },
     /// The deadline of the query has passed.
-    #[error("the deadline of the query has passed")]
+    #[error("the query deadline has passed")]
     TooLate,
     /// The tags are too long, or could not be announced.
     #[error(transparent)]

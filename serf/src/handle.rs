@@ -454,7 +454,7 @@ impl<T: Transport> Serf<T> {
                 file.has_failed = false;
             }
             Err(_) if std::mem::replace(&mut file.has_failed, true) => {}
-            Err(error) => warn!(%error, "could not write the snapshot; the member retries"),
+            Err(error) => warn!(%error, "could not write the snapshot; will retry"),
         }
     }
 

@@ -50,11 +50,11 @@ pub enum KeysError {
         members: Vec<String>,
     },
     /// Members did not carry out a step of a rotation. The report has their reasons.
-    #[error("the rotation stopped, because only {} of {} members took a step; repeat it", .0.done, .0.members)]
+    #[error("the rotation stopped, because only {} of {} members completed a step; retry it", .0.done, .0.members)]
     Incomplete(Box<KeyReport>),
     /// Another key was installed during the rotation.
     #[error(
-        "the keys of the pool keep changing; another member may rotate them, so retry when it has finished"
+        "the pool's keys keep changing; another member may be rotating them, so retry when it has finished"
     )]
     Unsettled,
 }

@@ -229,8 +229,7 @@ impl Args {
         match misfit {
             Some((flag, what)) => Err(format!("{flag} {what} `memberlist-agent serf`")),
             None if self.is_serf && self.meta.is_some() => {
-                Err("--meta: the meta of a member of a Serf pool has its tags; use --tag"
-                    .to_owned())
+                Err("--meta: a Serf member's metadata holds its tags; use --tag".to_owned())
             }
             None => Ok(()),
         }

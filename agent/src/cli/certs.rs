@@ -94,7 +94,7 @@ impl Certs {
             let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
             if !name.chars().all(allowed) || name.starts_with('.') {
                 return invalid(
-                    "a name in a certificate has only letters, digits, \"-\", \"_\" and \".\"",
+                    "a name in a certificate may contain only letters, digits, \"-\", \"_\" and \".\"",
                 );
             }
             if name.parse::<IpAddr>().is_ok() {
@@ -107,7 +107,7 @@ impl Certs {
                 return invalid("this name is reserved for the files of the CA");
             }
             if !seen.insert(file) {
-                return invalid("this name is given twice, or two names differ only in upper case");
+                return invalid("this name is given twice, or two names differ only in case");
             }
         }
         Ok(())
@@ -176,7 +176,7 @@ impl Certs {
         let mut files = self.names.iter().flat_map(|name| self.files_of(name, self.dirs));
         match files.find(|file| file.symlink_metadata().is_ok()) {
             Some(file) => {
-                Err(format!("{} exists already; use --force to replace it", file.display()))
+                Err(format!("{} already exists; use --force to replace it", file.display()))
             }
             None => Ok(()),
         }
@@ -226,7 +226,7 @@ impl Certs {
             let paths = [flat, in_dir, self.file(name, REPLACED)];
             let found = read_checked(&paths, |file| ca.revoke(&[file], &[]))?;
             if found.is_empty() {
-                return Err(format!("{} has no certificate of {name:?}", out.display()));
+                return Err(format!("{} has no certificate for {name:?}", out.display()));
             }
             certificates.extend(found);
         }

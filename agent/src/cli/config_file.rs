@@ -239,7 +239,7 @@ fn flags(agent: &Value, known: &[&str]) -> Result<FileFlags, String> {
     let mut errors = SettingErrors::default();
     for (name, value) in entries {
         if name == "name" {
-            errors.rule("agent.", name, "stands at the top of the file, not in `agent`");
+            errors.rule("agent.", name, "belongs at the top of the file, not in `agent`");
             continue;
         }
         let renamed = FIELD_NAMES.iter().find(|(_, field)| field == name);

@@ -111,7 +111,7 @@ fn as_toml(
     }
 
     let Some(toml::Value::Table(mut table)) = toml_value("", settings)? else {
-        return Err("the settings are no table".to_owned());
+        return Err("the settings are not a table".to_owned());
     };
     // TOML requires values before tables. `toml` reorders them.
     table.insert("agent".to_owned(), toml::Value::Table(flags));

@@ -125,7 +125,7 @@ impl Security {
             (self.no_require_label && labelless, "--no-require-label", "--label"),
         ];
         match switches.iter().find(|(alone, ..)| *alone) {
-            Some((_, switch, needs)) => Err(format!("{switch} means nothing without {needs}")),
+            Some((_, switch, needs)) => Err(format!("{switch} has no effect without {needs}")),
             None => Ok(()),
         }
     }

@@ -12,7 +12,7 @@ use memberlist::{TransportConfig, TransportKind};
 
 #[derive(clap::Args, Debug, Default)]
 #[command(
-    next_help_heading = "Certificates for QUIC and TCP; \"memberlist-agent certs\" makes such files"
+    next_help_heading = "Certificates for QUIC and TCP; \"memberlist-agent certs\" generates them"
 )]
 pub(crate) struct TlsFlags {
     /// A directory with tls.crt, tls.key, ca.crt and optionally ca.crl, instead of the next three
@@ -54,7 +54,7 @@ impl TlsFlags {
         config.shows_crashes |= self.show_crashes;
         let Some(first) = self.first_flag() else { return Ok(()) };
         if config.kind == TransportKind::Net {
-            return Err(format!("{first} means nothing without the transport quic or tcp"));
+            return Err(format!("{first} has no effect without the transport quic or tcp"));
         }
 
         let paths = config.tls.get_or_insert_with(|| TlsPaths::new("", "", ""));
@@ -109,7 +109,7 @@ impl TlsFlags {
 pub(super) fn check(config: &TransportConfig) -> Result<(), String> {
     let Some(paths) = &config.tls else { return Ok(()) };
     if config.kind == TransportKind::Net {
-        return Err("`transport.tls` means nothing without the transport quic or tcp".to_owned());
+        return Err("`transport.tls` has no effect without the transport quic or tcp".to_owned());
     }
 
     for (name, path) in [("cert", &paths.cert), ("key", &paths.key), ("ca", &paths.ca)] {

@@ -11,7 +11,7 @@ use crate::output::Output;
 use crate::serf::tags::Tag;
 
 #[derive(clap::Args, Debug)]
-#[command(next_help_heading = "Clusters with nodes of Go memberlist")]
+#[command(next_help_heading = "Go memberlist compatibility")]
 pub(crate) struct Wire {
     /// The wire format: this library's own (native), HashiCorp's for a Go cluster, or both (mixed)
     /// while Go nodes are being replaced

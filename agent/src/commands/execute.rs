@@ -20,7 +20,7 @@ impl Agent {
         let (name, text) = match (command, &self.pool) {
             (Command::Serf(command), None) => (
                 command.name(),
-                "this node is no member of a Serf pool; start it with `memberlist-agent serf`",
+                "this node is not a member of a Serf pool; start it with `memberlist-agent serf`",
             ),
             (Command::Broadcast(_), Some(_)) => {
                 ("broadcast", "Serf agents cannot read it; use event")
@@ -29,7 +29,7 @@ impl Agent {
                 ("send", "Serf agents cannot read it; use event or query")
             }
             (Command::Meta(_), Some(_)) => {
-                ("meta", "the meta of a member of a Serf pool has its tags; use tags")
+                ("meta", "a Serf member's metadata holds its tags; use tags")
             }
             _ => return None,
         };
@@ -157,7 +157,7 @@ impl Agent {
             Ok(Ok(())) => Report::Meta { name: self.name().to_owned(), meta },
             Ok(Err(error)) => Report::error(Some("meta"), error),
             Err(_) => {
-                let text = "the meta is changed, but not fully announced yet; the agent continues to announce it";
+                let text = "the metadata was updated, but not fully announced yet; the agent keeps announcing it";
                 Report::error(Some("meta"), text)
             }
         }
@@ -181,7 +181,7 @@ fn changed(
 ) -> Result<memberlist::protocol::Config, String> {
     let mut fields = match serde_json::to_value(settings) {
         Ok(Value::Object(fields)) => fields,
-        Ok(_) => return Err("the settings are no table".to_owned()),
+        Ok(_) => return Err("the settings are not a table".to_owned()),
         Err(error) => return Err(error.to_string()),
     };
     if field == PRESET {

@@ -86,7 +86,7 @@ impl KeysCommand {
                 return Err("keys activate and keys remove need one fingerprint or KEY".to_owned());
             }
             ["list" | "install" | "activate" | "remove" | "rotate", ..] => {
-                return Err("this keys command has too many words".to_owned());
+                return Err("this keys command has too many arguments".to_owned());
             }
             _ => {
                 return Err(

@@ -52,7 +52,7 @@ impl SerfCommand {
                 Ok(Self::ForceLeave { name: (*name).to_owned(), prune: true })
             }
             ("force-leave", _) => needs("one NAME, and --prune to delete the record"),
-            ("reachability", _) => Err(format!("{command}: too many words")),
+            ("reachability", _) => Err(format!("{command}: too many arguments")),
             _ => return None,
         })
     }
@@ -101,7 +101,7 @@ impl SerfCommand {
                             |name: &&String| members.iter().all(|it| it.name != **name);
                         let text = match [&one, &other].into_iter().find(is_unknown) {
                             Some(name) => format!("no member is called {name:?}"),
-                            None => "a coordinate is not known yet; repeat it later".to_owned(),
+                            None => "a coordinate is not known yet; try again later".to_owned(),
                         };
                         Report::error(Some(command), text)
                     }

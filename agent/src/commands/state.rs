@@ -39,7 +39,7 @@ impl StateCommand {
             ("delete", _) => Ok(Self::Delete(words)),
             ("get", 0..=2) => Ok(Self::Get { name: word(0), key: word(1) }),
             ("watch", 0..=1) => Ok(Self::Watch { prefix: word(0).unwrap_or_default() }),
-            ("get" | "watch", _) => Err(format!("state {step}: too many words")),
+            ("get" | "watch", _) => Err(format!("state {step}: too many arguments")),
             _ => Err("state needs set, get, delete or watch".to_owned()),
         }
     }
@@ -62,7 +62,7 @@ fn parse_pairs(mut rest: Arguments<'_>) -> Result<Vec<(String, String)>, String>
         // `a 1 b 2` may be meant as two pairs.
         (_, Arguments::List([_, _, ..])) => {
             let advice = "quote a value with spaces, or use KEY=VALUE for several keys";
-            Err(format!("state set: too many words; {advice}"))
+            Err(format!("state set: too many arguments; {advice}"))
         }
         (Some(key), value) => Ok(vec![(key.to_owned(), value.text())]),
     }
@@ -226,8 +226,8 @@ mod tests {
             ("state set a=1 b", "argument 2 has no ="),
             (r#"["state", "set", "a", "1", "b", "2"]"#, "quote a value"),
             ("state delete", "at least one KEY"),
-            ("state get a b c", "too many words"),
-            ("state watch a b", "too many words"),
+            ("state get a b c", "too many arguments"),
+            ("state watch a b", "too many arguments"),
         ] {
             let error = parsed(line).unwrap_err();
             assert!(error.contains(expected), "{line}: {error}");

@@ -101,7 +101,7 @@ impl Remote {
         };
         ask(stream, self.json, line, print).await?;
         if is_first {
-            Err("the agent has closed the connection without an answer".to_owned())
+            Err("the agent closed the connection without replying".to_owned())
         } else {
             Ok(status)
         }
@@ -117,7 +117,7 @@ impl Remote {
                 let name = |it: Found| it.name.unwrap_or_else(|_| it.path.display().to_string());
                 let names = clean(&found.into_iter().map(name).collect::<Vec<_>>().join(", "));
                 return Err(format!(
-                    "several agents run here; choose one with --agent or --socket: {names}"
+                    "several agents are running; choose one with --agent or --socket: {names}"
                 ));
             }
             if let Some(Found { path, name }) = found.pop() {
@@ -127,8 +127,8 @@ impl Remote {
             }
         }
         Err(match &self.agent {
-            Some(name) => format!("no agent with the name {name} runs here"),
-            None => "no agent of this user runs here; for an agent of another user or in a container, use --socket"
+            Some(name) => format!("no agent named {name} is running"),
+            None => "no agent is running as this user; for another user's agent or one in a container, use --socket"
                 .to_owned(),
         })
     }
@@ -182,7 +182,7 @@ async fn name_at(path: &Path) -> Option<Result<String, String>> {
     };
     match timeout(NAME_TIMEOUT, ask(stream, true, "info", read)).await {
         Ok(_) => name.map(Ok),
-        Err(_) => Some(Err("the agent has not answered within 5 s; it may be stopped".to_owned())),
+        Err(_) => Some(Err("the agent did not respond within 5 s; it may be stopped".to_owned())),
     }
 }
 
@@ -239,7 +239,7 @@ async fn ask(
     while let Some(answer) = lines.next_line().await.map_err(failed)? {
         sent = Ok(());
         let answer = serde_json::from_str(&answer);
-        if !print(answer.map_err(|error| format!("the agent's answer is invalid: {error}"))?) {
+        if !print(answer.map_err(|error| format!("invalid response from the agent: {error}"))?) {
             break;
         }
     }

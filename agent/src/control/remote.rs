@@ -26,11 +26,11 @@ const EXCLUDED: [&str; 2] = ["help", "quit"];
 
 /// Returns each command once, with the description of its first form.
 fn commands() -> Vec<(&'static str, &'static str)> {
-    let mut all = vec![(EVENTS, "print all events of the cluster, until Ctrl-C")];
+    let mut all = vec![(EVENTS, "print cluster events until Ctrl-C")];
     for (usage, what) in HELP {
         let name = usage.split(' ').next().unwrap_or(usage);
         let what = match name {
-            "keys" => "list or change the keys of the cluster",
+            "keys" => "list or change the cluster's keys",
             STATE => "change, print or watch the keys and values that members publish",
             _ => what,
         };
@@ -96,7 +96,7 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
 
 /// The flags of `keys`, which are a part of the command for the agent.
 const KEYS_FLAGS: [(&str, &str); 2] =
-    [("here", "Change the keys of this node only"), ("force", "Skip the checks of a step")];
+    [("here", "Change the keys of this node only"), ("force", "Skip the safety checks")];
 
 const KEYS_VALUES: [(&str, &str, &str); 2] = [
     (
@@ -104,11 +104,11 @@ const KEYS_VALUES: [(&str, &str, &str); 2] = [
         "TIME",
         "With rotate: keep the old keys for this time, such as 1d, for members that have left",
     ),
-    ("file", "FILE", "Read the key from this file, so that it is not in the list of processes"),
+    ("file", "FILE", "Read the key from this file, to keep it out of the process list"),
 ];
 
 /// The flag of `force-leave`, which is a part of the command, too.
-const PRUNE: (&str, &str) = ("prune", "Delete the record of the member");
+const PRUNE: (&str, &str) = ("prune", "Delete the member's record");
 
 fn common_flags() -> [Arg; 3] {
     let value = |name: &'static str, value, help: &'static str| {

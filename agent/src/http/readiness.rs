@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn liveness(node: &Memberlist<AnyTransport>) -> Result<Health, String> {
     match timeout(ANSWER_TIMEOUT, node.health()).await {
         Ok(health) => health.map_err(|error| error.to_string()),
-        Err(_) => Err("the node has not answered within 5 s".to_owned()),
+        Err(_) => Err("the node did not respond within 5 s".to_owned()),
     }
 }
 
@@ -75,7 +75,9 @@ impl Readiness {
         let attempts = match seeds {
             Some(seeds) => seeds.into_iter().flat_map(|seed| seed.attempts).collect(),
             None if members > 1 && self.first_join.is_finished() => node.seed_attempts(),
-            None => return Err("the first attempt to join the seeds has not ended".to_owned()),
+            None => {
+                return Err("the first attempt to join the seeds is still in progress".to_owned());
+            }
         };
 
         // A rejection is over once its seed is a member. That includes this node itself, unless it
@@ -88,7 +90,9 @@ impl Readiness {
         let rejections: Vec<_> = errors.filter(|error| has_answered(error)).collect();
         self.has_joined.store(is_final && members > rejections.len().max(1), Ordering::Relaxed);
         match rejections.first().filter(|_| rejections.len() >= members) {
-            Some(error) => Err(format!("a seed runs, but this node could not join it: {error}")),
+            Some(error) => {
+                Err(format!("a seed is running, but this node could not join it: {error}"))
+            }
             None => Ok(()),
         }
     }

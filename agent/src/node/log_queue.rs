@@ -83,7 +83,7 @@ impl LogQueue {
             let unreported = self.dropped() - reported;
             if unreported > 0 && lock(&self.state).lines.is_empty() {
                 let notice = format!(
-                    "warning: standard error was blocked; dropped lines of the log: {unreported}\n"
+                    "warning: standard error was blocked; log lines dropped: {unreported}\n"
                 );
                 if write_whole(&mut output, notice.as_bytes()).is_ok() {
                     reported += unreported;
@@ -148,6 +148,6 @@ mod tests {
         for letter in 'a'..='d' {
             assert!(lines.next().unwrap().starts_with(letter));
         }
-        assert!(lines.next().unwrap().ends_with("dropped lines of the log: 3"));
+        assert!(lines.next().unwrap().ends_with("log lines dropped: 3"));
     }
 }

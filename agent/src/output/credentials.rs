@@ -66,7 +66,7 @@ impl Credentials {
             let next = keyring
                 .next_step_in_s
                 .map(|time| humantime::format_duration(Duration::from_secs(time)).to_string());
-            lines.extend(labelled("the next step of the key rotation is due in", &next));
+            lines.extend(labelled("the next key rotation step is due in", &next));
             lines.extend(labelled("the key rotation is overdue:", &keyring.overdue));
             lines.extend(
                 keyring
@@ -79,8 +79,7 @@ impl Credentials {
             lines.extend(labelled("the certificate expires at", &tls.expires));
             lines.extend(labelled("the CA expires at", &tls.ca_expires));
             lines.extend(tls.problem.clone());
-            lines
-                .extend(labelled("the last reload of the certificates failed:", &tls.reload_error));
+            lines.extend(labelled("the last certificate reload failed:", &tls.reload_error));
         }
         lines
     }

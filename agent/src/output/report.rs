@@ -395,7 +395,7 @@ impl Report {
     pub(crate) fn settings(settings: &memberlist::protocol::Config) -> Self {
         match serde_json::to_value(settings) {
             Ok(serde_json::Value::Object(settings)) => Self::Settings { settings },
-            Ok(_) => Self::error(Some("settings"), "the settings are no table"),
+            Ok(_) => Self::error(Some("settings"), "the settings are not a table"),
             Err(error) => Self::error(Some("settings"), error),
         }
     }

@@ -61,8 +61,8 @@ impl Report {
             }
             Self::Refuted { accusation, by, .. } => {
                 let text = match accusation.as_str() {
-                    "left" => "this node has returned after its leave".to_owned(),
-                    "alive" => "other members had outdated data of this node".to_owned(),
+                    "left" => "this node rejoined after leaving".to_owned(),
+                    "alive" => "other members had an outdated record of this node".to_owned(),
                     state => format!("reported this node as {state}; this node refuted it"),
                 };
                 line("refuted", by.as_deref().unwrap_or("a member"), &text)
@@ -70,7 +70,7 @@ impl Report {
             Self::PrimaryKey { key } => line("key", "", &format!("encrypts with key {key}")),
             Self::Awareness { score } => line("awareness", "", &format!("health score {score}")),
             Self::Snapshot { missed, members } => {
-                let title = format!("{missed} events were missed; the present members are");
+                let title = format!("{missed} events were missed; the current members are");
                 table(line("snapshot", "", &title), members, &[])
             }
             Self::Message { name, addr, is_relayed, reliable, text, .. } => {
@@ -158,7 +158,9 @@ impl Report {
                 line("rtt", one, &format!("{other:<16}  {rtt_ms:.3} ms, estimated"))
             }
             Self::Tags { tags } => line("tags", "", &tag_list(tags)),
-            Self::ForceLeave { name } => line("removed", name, "it returns if it is alive"),
+            Self::ForceLeave { name } => {
+                line("removed", name, "it will rejoin if it is still alive")
+            }
             Self::Left { name } => line("left", name, "still running; \"join ADDR\" returns"),
             Self::Help { commands } => {
                 let lines = commands.iter().map(|(command, what)| line("help", command, what));
@@ -184,7 +186,7 @@ impl KeysReport {
             let _ =
                 write!(text, "\n  {fingerprint:<16}  {bits:>4}  {held_by:>7}  {primary_of:>13}");
             match removed_in_s.map(std::time::Duration::from_secs) {
-                Some(left) if left.is_zero() => text.push_str("  its removal is due"),
+                Some(left) if left.is_zero() => text.push_str("  due for removal"),
                 Some(left) => text += &format!("  removed in {}", humantime::format_duration(left)),
                 None => {}
             }

@@ -62,7 +62,7 @@ impl FromStr for Handler {
             };
             let known = TYPES.into_iter().find(|known| *known == kind);
             known.map(|kind| (kind, name)).ok_or_else(|| {
-                format!("{filter:?} is no type of events; the types are {}", TYPES.join(", "))
+                format!("{filter:?} is not an event type; the types are {}", TYPES.join(", "))
             })
         });
         Ok(Self { filters: filters.collect::<Result<_, _>>()?, script: script.to_owned() })

@@ -24,7 +24,7 @@ impl FromStr for Tag {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (key, value) = text.split_once('=').ok_or("a tag has the form KEY=VALUE")?;
+        let (key, value) = text.split_once('=').ok_or("expected a tag in the form KEY=VALUE")?;
         Ok(Self { key: key.to_owned(), value: value.to_owned() })
     }
 }
@@ -92,7 +92,7 @@ impl TagsFile {
             let aborted = || Err(io::Error::other("the write was aborted"));
             written.unwrap_or_else(aborted).map_err(|error| {
                 let path = path.display();
-                format!("the tags are changed until a restart; could not write {path}: {error}")
+                format!("the new tags will be lost on restart; could not write {path}: {error}")
             })?;
         }
         Ok(tags)

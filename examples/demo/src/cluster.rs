@@ -105,7 +105,7 @@ impl Watch {
         let deadline = Instant::now() + bound;
         while !holds() {
             if Instant::now() >= deadline {
-                return Err(format!("{what}: not within {bound:?}").into());
+                return Err(format!("{what}: timed out after {bound:?}").into());
             }
             let _ = tokio::time::timeout(Duration::from_millis(10), self.changed.notified()).await;
         }

@@ -96,7 +96,7 @@ impl Display {
             let verdict = if summary.ok { "all steps succeeded" } else { "FAILED" };
             let (deaths, took) = (summary.false_deaths, self.began.elapsed().as_secs_f64());
             self.line(&format!(
-                "{verdict}; healthy nodes declared dead: {deaths}; {took:.1} s in all"
+                "{verdict}; healthy nodes declared dead: {deaths}; {took:.1} s in total"
             ));
             if summary.ok {
                 self.line(NEXT);
@@ -127,7 +127,7 @@ impl Table {
         let mut members = members();
         let count = |state| members.iter().filter(|member| member.state == state).count();
         self.step.set_message(format!(
-            "{:>6.1} s   {} alive, {} suspect, {} dead, {} left, from the view of node-0",
+            "{:>6.1} s   {} alive, {} suspect, {} dead, {} left, as seen by node-0",
             elapsed.as_secs_f64(),
             count(NodeState::Alive),
             count(NodeState::Suspect),

@@ -127,7 +127,7 @@ pub async fn main() -> ExitCode {
     // All nodes share one process, so they soon need more file descriptors than the usual soft
     // limit allows.
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
-        display.note(&format!("could not raise the limit of file descriptors: {error}"));
+        display.note(&format!("could not raise the file descriptor limit: {error}"));
     }
     let Flags { nodes, transport, wire, .. } = flags;
     let mut summary = Summary { nodes, transport: transport.as_str(), wire, ..Summary::default() };

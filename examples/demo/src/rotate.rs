@@ -99,7 +99,7 @@ pub(crate) async fn rotate(
         return Err("a node was suspected or declared dead during the rotation".into());
     }
 
-    display.done(&format!("the key of all {} nodes was replaced", nodes.len()), took);
+    display.done(&format!("rotated the key on all {} nodes", nodes.len()), took);
     display.note(&format!(
         "meanwhile {reliable} reliable messages arrived, each once, and \
          {broadcast_copies_received} of {copies} copies of broadcasts; no node was suspected"
@@ -150,7 +150,7 @@ async fn sum(mut senders: Senders) -> Result<Sent, Box<dyn Error>> {
     Ok(all)
 }
 
-/// Fails if a node has another key than the new one.
+/// Fails if a node holds a key other than the new one.
 fn check_keys<T: Transport>(
     nodes: &[Memberlist<T>],
     new: &SecretKey,
@@ -158,7 +158,7 @@ fn check_keys<T: Transport>(
     for node in nodes {
         let held: Vec<_> = node.keys().iter().flat_map(|keys| keys.local()).collect();
         if held.len() != 1 || held[0].fingerprint != new.fingerprint() {
-            return Err(format!("{} has another key than the new one", node.name()).into());
+            return Err(format!("{} holds a key other than the new one", node.name()).into());
         }
     }
     Ok(())

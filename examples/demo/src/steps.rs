@@ -141,7 +141,7 @@ async fn meta(
             .running()
             .all(|node| node.member(&name).is_some_and(|member| member.node.meta == "role=leader"))
     };
-    cluster.watch.until("all nodes have the new meta", timeouts.update, holds).await?;
+    cluster.watch.until("all nodes have the new metadata", timeouts.update, holds).await?;
     let took = began.elapsed();
     update.await??;
     display.done(&format!("all nodes list {name} with role=leader"), took);

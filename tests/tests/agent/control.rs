@@ -35,7 +35,7 @@ fn operators_can_talk_to_a_running_agent() {
     // Agents of other tests may run, and use the directory of the system.
     let none = ask(&dir, &["members", "--agent", "nobody"]);
     assert_eq!(none.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&none.stderr).contains("no agent with the name nobody"));
+    assert!(String::from_utf8_lossy(&none.stderr).contains("no agent named nobody"));
 
     let mut a = start(&dir, "a", &["--label", "blue"]);
     let own = std::fs::read_dir(dir.file("memberlist-agent")).unwrap().next().unwrap().unwrap();

@@ -139,7 +139,7 @@ fn all_errors_of_a_file_are_reported_with_suggestions() {
             "lable = \"x\"\n[protocol]\ngossip_nodes = \"3\"\n[agent]\nbindd = \"x\"\nname = \"b\"\n",
             &[
                 "`agent.bindd`, did you mean `agent.bind`?",
-                "`agent.name` stands at the top",
+                "`agent.name` belongs at the top",
                 "did you mean `label`?",
                 "`protocol.gossip_nodes`: invalid type",
             ],

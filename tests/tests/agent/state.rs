@@ -74,7 +74,7 @@ fn the_exit_status_shows_whether_a_key_exists() {
     json(&ask(&dir, &["state", "delete", "motd", "--json"]));
     assert_fails(&ask(&dir, &["state", "get", "a", "motd"]), "\"a\" has no key \"motd\"");
     assert_fails(&ask(&dir, &["state", "get", "b"]), "no member is called \"b\"");
-    assert_fails(&ask(&dir, &["state", "watch", "a", "b"]), "too many words");
+    assert_fails(&ask(&dir, &["state", "watch", "a", "b"]), "too many arguments");
     assert_eq!(ask(&dir, &["state", "delete", "k", "--force"]).status.code(), Some(2));
 }
 

@@ -428,7 +428,7 @@ fn revocations_accumulate_and_include_replaced_certificates() {
         dir.file(name)
     });
     certs(&out, &["a"], &["--dirs", "--force"]);
-    assert!(revoke(&out, &["a", "nobody"]).unwrap_err().contains("no certificate of \"nobody\""));
+    assert!(revoke(&out, &["a", "nobody"]).unwrap_err().contains("no certificate for \"nobody\""));
     assert!(fs::metadata(file("ca.crl")).is_err(), "an error writes nothing");
 
     revoke(&out, &["a", "flat"]).unwrap();

@@ -222,7 +222,10 @@ fn resolve(address: &str) -> Result<SocketAddr, String> {
             address.to_socket_addrs().or_else(|_| (&*address, DEFAULT_PORT).to_socket_addrs());
         // Go prefers IPv4.
         let first = found.map(|addrs| addrs.min_by_key(SocketAddr::is_ipv6));
-        first.ok().flatten().ok_or_else(|| "is no address, and no known host name".to_owned())
+        first
+            .ok()
+            .flatten()
+            .ok_or_else(|| "is neither an address nor a resolvable host name".to_owned())
     })
 }
 
@@ -303,11 +306,11 @@ impl Translation {
             _ => {
                 let bind = given("bind").and_then(|bind| resolve(bind.as_str()?).ok());
                 if self.given.bind.or(bind).is_none_or(|bind| bind.ip().is_unspecified()) {
-                    return Err("is not supported, so the agent would listen at all interfaces; \
+                    return Err("is not supported, so the agent would listen on all interfaces; \
                                 set `bind` to the address of the interface"
                         .to_owned());
                 }
-                self.ignore(option, "the agent listens at the address of `bind`");
+                self.ignore(option, "the agent listens on the `bind` address");
             }
         }
         Ok(())

@@ -76,6 +76,6 @@ pub(crate) fn error(
             None => flag.strip_prefix('-')?,
         };
         let (_, instead) = flags.iter().find(|(names, _)| names.contains(&name))?;
-        Some(format!("{flag} is a flag of Serf; {instead}"))
+        Some(format!("{flag} is a Serf flag; {instead}"))
     })
 }
