@@ -55,8 +55,8 @@ pub enum StartError {
     Contradiction(&'static str),
     /// Scheduled key rotation is enabled, but the keyring file isn't writable.
     #[error(
-        "a rotation on a schedule must write the keyring file {}, which failed: {error}; make the file and its directory \
-         writable, or use it as the file of the join key instead",
+        "scheduled key rotation cannot write the keyring file {}: {error}; make the file and its directory \
+         writable, or use it as the join key file instead",
         path.display()
     )]
     ReadOnlyKeyring {
@@ -70,7 +70,7 @@ pub enum StartError {
     #[error(transparent)]
     Label(#[from] memberlist_security::LabelTooLong),
     /// The transport's packets are too small.
-    #[error("the transport carries packets of {limit} bytes only; a node needs at least {least}")]
+    #[error("the transport limits packets to {limit} bytes, but a node needs at least {least}")]
     TransportPackets {
         /// The transport's limit in bytes.
         limit: usize,
@@ -99,7 +99,7 @@ pub enum StartError {
     Bind(#[from] memberlist_transport_net::BindError),
     /// The address for [`Memberlist::bind`](crate::Memberlist::bind) is invalid, or its host name
     /// doesn't resolve.
-    #[error("this node cannot be bound to the given address: {0}")]
+    #[error("invalid bind address: {0}")]
     BindAddress(std::io::Error),
     /// The system's random number generator failed.
     #[error("the system returned no random numbers: {0}")]
@@ -112,7 +112,7 @@ pub enum StartError {
 #[non_exhaustive]
 pub enum WaitError {
     /// The wait timed out before enough members were live.
-    #[error("{found} members after {waited:?}, but {wanted} were expected")]
+    #[error("timed out with {found} members after {waited:?}, but {wanted} were expected")]
     TooFew {
         /// The number of live members at the end, including this node.
         found: usize,
@@ -283,7 +283,7 @@ pub enum LeaveError {
     },
     /// The node has left, but some responses weren't delivered in time. It keeps sending them until
     /// it is shut down.
-    #[error("{unsent} answers were not delivered within {timeout:?}; leave with a longer timeout")]
+    #[error("{unsent} responses were not delivered within {timeout:?}; leave with a longer timeout")]
     AnswersUnsent {
         /// The number of unconfirmed responses.
         unsent: usize,
@@ -327,7 +327,7 @@ pub enum PingError {
     #[error("{0:?} is not a live member")]
     NotAMember(String),
     /// The member did not answer.
-    #[error("no answer from {name} ({addr}) within {timeout:?}")]
+    #[error("no response from {name} ({addr}) within {timeout:?}")]
     NoAnswer {
         /// The member.
         name: String,
@@ -352,12 +352,12 @@ pub enum SendError {
     #[error(transparent)]
     Broadcast(#[from] BroadcastError),
     /// The destination has port 0 or an unspecified IP address.
-    #[error("no node can have the address {0}")]
+    #[error("cannot send to {0}; use a specific IP address and a nonzero port")]
     NoAddress(SocketAddr),
     /// The message exceeds the size limit for reliable messages.
     ///
     /// An oversized `send` or `broadcast` fails with [`Broadcast`](Self::Broadcast) instead.
-    #[error("the message has {len} bytes; a reliable message has at most {limit}")]
+    #[error("the message is {len} bytes, but reliable messages are limited to {limit}; split it up")]
     TooLarge {
         /// The length of the message in bytes.
         len: usize,

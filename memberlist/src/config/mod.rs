@@ -351,8 +351,7 @@ impl Encryption {
         match KeyringFile::remove_leftovers(&path) {
             Ok(0) => {}
             Ok(removed) => {
-                info!(path = %path.display(), removed, "removed temporary files beside the \
-                keyring file, left by a killed process")
+                info!(path = %path.display(), removed, "removed temporary files that a killed process left next to the keyring file")
             }
             // The directory is unreadable or missing. Reading the file reports that.
             Err(error) => {
@@ -397,7 +396,7 @@ fn read_join_keys(path: PathBuf) -> Result<(PathBuf, Vec<SecretKey>), KeyringFil
         std::path::absolute(&path).map_err(|error| KeyringFileError::Unreadable { path, error })?;
     let file = KeyringFile::load_join_keys(&path)?;
     if file.open_to_others {
-        warn!(path = %path.display(), "other users can read the file of the join key; set its mode to 0600");
+        warn!(path = %path.display(), "other users can read the join key file; set its mode to 0600");
     }
     Ok((path, file.keys))
 }

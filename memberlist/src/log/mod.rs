@@ -115,7 +115,7 @@ impl RateLimitedLog {
     pub(crate) fn conflict(&self, existing: &Node, other: &Node) {
         if let Some(more) = self.conflicts.allow() {
             warn!(node = %Shown(&existing.id), mine = %existing.addr, theirs = %other.addr, more,
-                "two nodes use the same name");
+                "two nodes use the same name; give each node a unique one");
         }
     }
 
@@ -136,7 +136,7 @@ impl RateLimitedLog {
     pub(crate) fn state_rejected(&self, member: &NodeId) {
         if let Some(more) = self.rejected_states.allow() {
             warn!(member = %Shown(member), more,
-                "dropped a change of a member's state, since this node stores too much member state; delete keys or raise \
+                "dropped a member state update because this node stores too much member state; delete keys or raise \
                  `max_member_state_bytes`");
         }
     }
@@ -162,7 +162,7 @@ impl RateLimitedLog {
                 warn!(node = %Shown(&node.id), more, "{error}");
             }
             Some(from) => warn!(node = %Shown(&node.id), addr = %node.addr, %from, more,
-                "a member answers from another address than it advertises: set its advertise address; or, behind a port \
+                "a member responds from a different address than it advertises; set its advertise address; or, behind a port \
                 mapping that replaces the senders' addresses, switch `verify_ack_source` off"),
             None => warn!(node = %Shown(&node.id), addr = %node.addr, more,
                 "a member answers over streams only; packets to it or from it are lost"),

@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 /// A string is written as `[name/]host[:port]`, and may list several seeds with commas. The
 /// compiler finds `Form`, which only separates the implementations.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no list of seeds",
+    message = "`{Self}` is not a list of seeds",
     note = "pass a `SocketAddr`, a `&str`, or an array, slice or `Vec` of either"
 )]
 pub trait Seeds<Form> {

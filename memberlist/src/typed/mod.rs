@@ -79,7 +79,7 @@ pub enum EncodeError {
 /// The bytes couldn't be decoded as the expected type, perhaps because another application or
 /// version sent them.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{len} bytes are no valid `{type_name}`: {reason}")]
+#[error("failed to decode {len} bytes as `{type_name}`: {reason}")]
 #[non_exhaustive]
 pub struct DecodeError {
     /// The expected type.
@@ -144,7 +144,7 @@ mod tests {
         let error = decode::<String>(&longer).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "5 bytes are no valid `alloc::string::String`: only the first 4 bytes belong to the value"
+            "failed to decode 5 bytes as `alloc::string::String`: only the first 4 bytes belong to the value"
         );
         assert!(decode::<(u64, bool)>(&encoded).is_err());
         assert!(decode::<String>(b"").is_err());

@@ -103,7 +103,7 @@ impl Reliable {
         if let Some(more) = self.delay_warnings.allow() {
             warn!(
                 peer = %Shown(peer), ?waited, more,
-                "a reliable message still waits for its receipt; if the peer answers messages from its receive loop, \
+                "a reliable message is still waiting for its receipt; if the peer replies from its receive loop, \
                  use `request` instead"
             );
         }

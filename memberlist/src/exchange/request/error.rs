@@ -32,14 +32,14 @@ pub enum RequestError {
     )]
     NoHandler,
     /// The handler dropped the request without responding.
-    #[error("the member's handler dropped the request without an answer")]
+    #[error("the member's handler dropped the request without responding")]
     Dropped,
     /// The request was sent, but timed out waiting for a response.
-    #[error("no answer to the request within {0:?}")]
+    #[error("the request timed out after {0:?}")]
     Timeout(Duration),
     /// The request was sent, but the stream broke or the member was declared dead before it
     /// responded.
-    #[error("the request was interrupted before its answer: {0}")]
+    #[error("the request was interrupted before a response arrived: {0}")]
     Interrupted(ExchangeError),
     /// This node was shut down.
     #[error(transparent)]

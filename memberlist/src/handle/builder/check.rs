@@ -119,7 +119,7 @@ fn contradiction(config: &Config) -> Result<Option<&'static str>, StartError> {
     if omits_own_label && config.inbound_label == InboundLabel::Check {
         return Err(StartError::Contradiction(
             "`label_outgoing` is off while `inbound_label` is `Check`, so nodes with these settings reject \
-             each other; begin the roll-out of a label with `Optional`",
+             each other; use `Optional` while rolling out a label",
         ));
     }
 

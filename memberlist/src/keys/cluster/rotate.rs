@@ -253,7 +253,7 @@ fn introduced_keys(before: &KeyReport, after: &KeyReport) -> impl Iterator<Item 
 fn warn_of_unsaved(report: &KeyReport) {
     if !report.unsaved.is_empty() {
         let members = report::names(&report.unsaved);
-        warn!(members = %Shown(members), "these members cannot store the new key; a restart locks them out");
+        warn!(members = %Shown(members), "these members cannot store the new key, so a restart locks them out; give them a writable keyring file");
     }
 }
 
