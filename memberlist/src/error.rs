@@ -283,7 +283,9 @@ pub enum LeaveError {
     },
     /// The node has left, but some responses weren't delivered in time. It keeps sending them until
     /// it is shut down.
-    #[error("{unsent} responses were not delivered within {timeout:?}; leave with a longer timeout")]
+    #[error(
+        "{unsent} responses were not delivered within {timeout:?}; leave with a longer timeout"
+    )]
     AnswersUnsent {
         /// The number of unconfirmed responses.
         unsent: usize,
@@ -357,7 +359,9 @@ pub enum SendError {
     /// The message exceeds the size limit for reliable messages.
     ///
     /// An oversized `send` or `broadcast` fails with [`Broadcast`](Self::Broadcast) instead.
-    #[error("the message is {len} bytes, but reliable messages are limited to {limit}; split it up")]
+    #[error(
+        "the message is {len} bytes, but reliable messages are limited to {limit}; split it up"
+    )]
     TooLarge {
         /// The length of the message in bytes.
         len: usize,

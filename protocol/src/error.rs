@@ -90,9 +90,7 @@ pub enum BroadcastError {
     #[error("user broadcasts are disabled (`max_user_broadcasts` is 0)")]
     Disabled,
     /// This node has left the cluster, or another process has taken its name.
-    #[error(
-        "this node has left the cluster, or has lost its name; it must rejoin before sending"
-    )]
+    #[error("this node has left the cluster, or has lost its name; it must rejoin before sending")]
     Left,
     /// The broadcast queue is full, or would take more than 500 ms to drain.
     #[error(

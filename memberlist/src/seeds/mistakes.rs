@@ -29,10 +29,15 @@ pub(crate) fn mistake_in(seed: &JoinAddress) -> Option<String> {
     let is_network = seed.name().is_some_and(|name| name.parse::<IpAddr>().is_ok())
         && host.parse::<u8>().is_ok();
     if is_network {
-        return Some("a seed must be a single host, not a network; use a running member's address".to_owned());
+        return Some(
+            "a seed must be a single host, not a network; use a running member's address"
+                .to_owned(),
+        );
     }
     if seed.port() == 0 && !seed.is_service() {
-        return Some("cannot connect to port 0; use the port that the member listens on".to_owned());
+        return Some(
+            "cannot connect to port 0; use the port that the member listens on".to_owned(),
+        );
     }
     if host.contains(':') {
         let without_zone = host.split('%').next().unwrap_or(host);
