@@ -99,7 +99,7 @@ pub enum StartError {
     Bind(#[from] memberlist_transport_net::BindError),
     /// The address for [`Memberlist::bind`](crate::Memberlist::bind) is invalid, or its host name
     /// doesn't resolve.
-    #[error("invalid bind address: {0}")]
+    #[error("could not parse or resolve the bind address: {0}")]
     BindAddress(std::io::Error),
     /// The system's random number generator failed.
     #[error("the system returned no random numbers: {0}")]

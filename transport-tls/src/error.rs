@@ -52,8 +52,7 @@ pub enum TlsError {
     /// The private key is encrypted, which is not supported. Store it without a passphrase, in a
     /// file that only this service can read.
     #[error(
-        "the private key in {what} is encrypted; remove the passphrase with `openssl pkey -in \
-         FILE`"
+        "the private key in {what} is encrypted; remove the passphrase with `openssl pkey -in FILE -out NEW_FILE`"
     )]
     EncryptedKey {
         /// Which input failed, as in [`NotPem`](Self::NotPem).

@@ -127,7 +127,7 @@ impl Remote {
             }
         }
         Err(match &self.agent {
-            Some(name) => format!("no agent named {name} is running"),
+            Some(name) => format!("no agent named {name} is running here"),
             None => "no agent is running as this user; for another user's agent or one in a container, use --socket"
                 .to_owned(),
         })

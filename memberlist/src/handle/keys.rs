@@ -200,7 +200,8 @@ impl<T: Transport> Keys<'_, T> {
     /// them.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: you only lose the report.
+    /// This method is not cancel safe. It also merges the members' key histories, which can remove
+    /// keys from this node, and that change may not have been saved yet.
     pub async fn list(&self) -> KeyReport {
         self.manager.list().await
     }

@@ -156,8 +156,8 @@ pub struct KeyReport {
     /// Maps each [join key](crate::Encryption::join_keys) to the members that hold it. `answers`
     /// only includes a join key for members that encrypt with it.
     pub join_keys: BTreeMap<Fingerprint, Vec<NodeId>>,
-    /// Whether all live members share a join key. If so, removals don't wait for absent members,
-    /// and never lock out a host with that key.
+    /// Whether all live members share a join key. If so, and this node has reached its cluster,
+    /// removals don't wait for absent members, and never lock out a host with that key.
     pub has_common_join_key: bool,
     /// Advice for when it is this node, rather than the failed members, that is locked out.
     pub(crate) own_lockout: Option<String>,

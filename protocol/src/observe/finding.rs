@@ -222,7 +222,7 @@ impl fmt::Display for Finding {
                  to at least 1,280 bytes, or use the TCP transport"
             ),
             Self::JoinRejected(text) => {
-                write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
+                write!(f, "a seed is running, but this node could not join it: {}", Shown(text))
             }
             Self::SeedsUnreachable(text) => write!(
                 f,
@@ -240,7 +240,7 @@ impl fmt::Display for Finding {
             ),
             Self::NothingArrives { last: None } => f.write_str(
                 "no packet has ever arrived here from any member: check that this node's \
-                 advertised address is reachable, and that the firewall allows its port (UDP, \
+                 advertised address leads to this node, and that the firewall allows its port (UDP, \
                  unless you use the TCP transport)",
             ),
             Self::OnlyOneAsked { node, last } => {

@@ -33,7 +33,7 @@ use crate::seeds::{detached, system};
 mod servers;
 pub(crate) mod settings;
 
-/// The shortest time for which a lookup waits for further answers after the first address.
+/// How long a lookup waits for each further answer after the first address.
 ///
 /// If the first address took longer than this, the lookup waits for as long as the first address
 /// took. A name server that drops AAAA queries thus usually delays a join by only half a second.
