@@ -250,7 +250,7 @@ impl fmt::Display for Health {
         write!(f, "The health score is {} of at most {}: ", self.score, self.max_score)?;
         match self.score {
             0 if self.is_healthy() => writeln!(f, "healthy.")?,
-            0 => writeln!(f, "not degraded, but unhealthy: see the conclusions.")?,
+            0 => writeln!(f, "not degraded, but in trouble: see the conclusions.")?,
             _ => writeln!(f, "degraded, with one probe every {}.", Span(self.probe_interval))?,
         }
         match self.last_packet {
