@@ -421,12 +421,17 @@ proptest! {
                 continue;
             }
             let mut changed = 0;
+            let mut has_returned = false;
             for old in before {
                 let new = one.machine.member(old.id().as_str()).unwrap();
                 prop_assert!(new.incarnation >= old.incarnation || new.addr() != old.addr());
                 changed += usize::from(new != old);
+                has_returned |= old.state != NodeState::Alive && new.state == NodeState::Alive;
             }
-            prop_assert!(changed <= 1);
+            // If a member returns over a stream, a node without packets also announces itself.
+            let is_reunion = has_returned && matches!(input, Input::Merge { .. });
+            let has_renewed = is_reunion && one.machine.own().incarnation > own;
+            prop_assert!(changed <= 1 + usize::from(has_renewed));
             prop_assert!(one.queued().len() >= changed);
         }
     }
