@@ -262,7 +262,7 @@ fn a_port_mapping_is_named_as_the_cause() {
             "explain b",
             "its answers come from port 7946 instead of 17946",
         );
-        until_answer_contains(&mut b, "explain a", "a port mapping in front of this node replaces");
+        until_answer_contains(&mut b, "explain a", "a port mapping that rewrites source addresses");
     }
 }
 
