@@ -186,7 +186,9 @@ async fn prometheus_stores_every_series_that_the_alerts_and_the_dashboard_use() 
 
     for file in ["alerts.yml", "grafana-dashboard.json"] {
         let text = std::fs::read_to_string(format!("../../docs/{file}")).unwrap();
-        let words = text.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+        // An alert's annotations mention metrics in prose, without suffixes.
+        let queries = text.split("- alert:").filter_map(|rule| rule.split(" annotations:").next());
+        let words = queries.flat_map(|it| it.split(|c: char| !c.is_ascii_lowercase() && c != '_'));
         let used: BTreeSet<_> = words.filter(|word| word.starts_with("memberlist_")).collect();
         assert!(used.len() > 20, "{used:?}");
 
@@ -200,5 +202,5 @@ async fn prometheus_stores_every_series_that_the_alerts_and_the_dashboard_use() 
 
 /// Returns a series name without the suffixes that depend on the exporter.
 fn stem(name: &str) -> String {
-    name.replace("_total", "").replace("_seconds", "")
+    name.replace("_total", "").replace("_seconds", "").replace("_bytes_bucket", "_bucket")
 }
