@@ -20,9 +20,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [transports busy soak day, simulate, search keys, examples macos windows, serf peers exporters, fuzz, latest, arm, i686, wine]
+        stages: [transports busy soak day, simulate, search keys, examples macos windows, serf peers exporters, fuzz, latest, upgrade, arm, i686, wine]
     steps:
       - uses: actions/checkout@v4
+        with:
+          # `upgrade` builds the last release from its commit.
+          fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v2

@@ -34,6 +34,7 @@ mod state;
 mod stolen_key;
 mod terminal;
 mod tls;
+mod upgrade;
 mod zones;
 
 use std::io::{Read, Write};
