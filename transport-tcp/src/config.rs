@@ -81,7 +81,8 @@ pub struct TcpConfig {
 
     /// The capacity of the receive queue, in packets. Defaults to 4096.
     ///
-    /// A full queue drops new packets. One connection can use at most a quarter of it.
+    /// The queue is also limited to an average of 2 KiB per slot, or 8 MiB by default, and drops
+    /// new packets when full. One connection can use at most a quarter of it.
     pub max_packets_received: usize,
 
     /// How long a stream read may wait for data. Defaults to 60 s.

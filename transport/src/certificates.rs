@@ -9,7 +9,8 @@ use std::time::SystemTime;
 pub struct CertificateStatus {
     /// When this node's certificate expires, if known.
     pub expires_at: Option<SystemTime>,
-    /// The earliest expiry among its issuers.
+    /// The earliest expiry among its issuers. If trusted CAs share a subject, only the one whose
+    /// key signed the certificate counts.
     pub ca_expires_at: Option<SystemTime>,
     /// Why peers with the same CAs reject this node's certificate.
     pub problem: Option<String>,
