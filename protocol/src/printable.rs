@@ -8,7 +8,7 @@ use std::fmt::{self, Write};
 /// Prints text that a peer has chosen, with misleading characters escaped as in Rust source.
 ///
 /// Misleading characters are control characters (such as newlines and escape sequences), line
-/// separators, and marks that change the direction of writing.
+/// separators, and bidirectional embeddings, overrides and isolates.
 ///
 /// ```
 /// use memberlist_protocol::Shown;

@@ -27,7 +27,8 @@ pub struct Config {
     /// After a restart, this member rejoins those members and skips events it has already seen.
     ///
     /// Peers only keep about the last 512 events, so older ones can't be recovered. The file is
-    /// written at most once a second, so a crash can redeliver events since the last write.
+    /// written at most once a second, so the most recent events may be delivered again after a
+    /// crash.
     ///
     /// If the file exists but isn't a snapshot, startup fails and leaves it untouched. Writes
     /// follow symbolic links, preserve the file mode, and need a writable directory.

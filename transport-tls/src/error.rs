@@ -147,8 +147,8 @@ pub enum TlsError {
         /// The reason.
         why: &'static str,
     },
-    /// The watched files replace both the certificate and the CA at once. Reload explicitly to
-    /// force the change.
+    /// The watched files replace both the certificate and the CA at once, which would cut this
+    /// node off from peers that still use the old CA. Reload explicitly to force the change.
     #[error(
         "the files replace the CA without an overlap, which would cut off {}; trust both CAs first, or force the \
          change with an explicit reload (`tls reload`)",

@@ -80,7 +80,7 @@ pub enum OpenError {
 pub struct HandshakeRejection(pub String);
 
 impl HandshakeRejection {
-    /// Returns whether `error` wraps this type, as created by [`io::Error::new`].
+    /// Returns whether `error` was created by passing this type to [`io::Error::new`].
     pub fn is_cause_of(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|cause| cause.is::<Self>())
     }

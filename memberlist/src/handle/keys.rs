@@ -334,7 +334,7 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Removes a key from every live member.
     ///
-    /// The key is retired everywhere first, so that no member can activate it in the meantime. Wait
+    /// Every member first *retires* the key, which means that it can no longer be activated. Wait
     /// briefly between activating a new key and removing the old one, because in-flight messages
     /// that use a removed key are dropped. Open streams are unaffected.
     ///
@@ -350,8 +350,8 @@ impl<T: Transport> Keys<'_, T> {
     ///   answer. A forced removal skips this check.
     /// - [`KeysError::WouldLockOut`] if a failed member may still need the key. A forced removal
     ///   skips this check.
-    /// - [`KeysError::Unsettled`] if the key is installed at the same time. A forced removal skips
-    ///   this check.
+    /// - [`KeysError::Unsettled`] if the key is being installed concurrently. A forced removal
+    ///   skips this check.
     /// - [`KeysError::JoinKey`] for a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     ///
