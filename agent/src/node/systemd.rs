@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use memberlist::{AnyTransport, Memberlist};
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{debug, warn};
 
 /// The minimum time between two status updates, so that a mass join doesn't flood the manager.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,13 +26,16 @@ pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
         }
         let mut watch = node.watch_members();
         let mut reported = node.member_count();
-        notify(&format!("READY=1\nSTATUS=live members: {reported}\n"));
+        let ready = format!("READY=1\nSTATUS=live members: {reported}\n");
+        if let Err(error) = send(&ready, WhenFull::Wait) {
+            warn!(%error, "could not report the state to the service manager");
+        }
 
         while watch.changed().await.is_some() {
             let members = node.member_count();
             if members != reported {
                 reported = members;
-                notify(&format!("STATUS=live members: {members}\n"));
+                send_update(&format!("STATUS=live members: {members}\n"));
             }
             sleep(STATUS_INTERVAL).await;
         }
@@ -41,18 +44,33 @@ pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
 
 /// Reports that the agent leaves the cluster and stops.
 pub(crate) fn report_stopping() {
-    notify("STOPPING=1\n");
+    send_update("STOPPING=1\n");
+}
+
+/// Sends a message that the service can do without. It never blocks or warns, because a proxy for
+/// the socket may stop reading once the service is ready.
+fn send_update(message: &str) {
+    if let Err(error) = send(message, WhenFull::Fail) {
+        debug!(%error, "could not update the state at the service manager");
+    }
+}
+
+/// What to do if the socket's queue is full.
+#[derive(PartialEq, Eq)]
+enum WhenFull {
+    Wait,
+    Fail,
 }
 
 /// Sends a message as `sd_notify` does.
-fn notify(message: &str) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
-        return;
+fn send(message: &str, when_full: WhenFull) -> io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
+        return Ok(());
     };
-    let send = |to| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &to);
-    if let Err(error) = address(&socket).and_then(send) {
-        warn!(%error, "could not report the state to the service manager");
-    }
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(when_full == WhenFull::Fail)?;
+    socket.send_to_addr(message.as_bytes(), &address(&name)?)?;
+    Ok(())
 }
 
 /// A name that starts with `@` is in the abstract namespace of Linux.

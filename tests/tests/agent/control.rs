@@ -256,6 +256,31 @@ fn assert_notifies(manager: &UnixDatagram, path: &str) {
 }
 
 #[test]
+fn a_service_manager_that_stops_reading_does_not_block_the_agent() {
+    let dir = TempDir::new("full-manager");
+    let path = dir.file("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+    manager.set_read_timeout(Some(BOUND)).unwrap();
+    let mut command = Command::new(program());
+    command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]).env("NOTIFY_SOCKET", &path);
+    let mut a = Agent::spawn("a", command);
+    manager.recv(&mut [0; 999]).unwrap();
+
+    // Each datagram gets its own socket, so that the receiver's queue fills first.
+    let fill = || {
+        let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(true)?;
+        socket.send_to(b"\n", &path)
+    };
+    while fill().is_ok() {}
+
+    let _b = Agent::start("b", &["--join", &a.addr]);
+    a.event_of("join", "b");
+    a.signal("TERM");
+    assert!(a.end().0.success());
+}
+
+#[test]
 fn completions_and_the_manual_page_have_all_commands() {
     let dir = TempDir::new("print");
     for command in [&["completions", "bash"][..], &["completions", "fish"], &["man"]] {
