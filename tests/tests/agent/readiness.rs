@@ -50,6 +50,18 @@ fn a_member_is_ready_while_it_still_waits_for_a_silent_seed() {
     assert!(message.starts_with(b"READY=1\nSTATUS=live members: 2"));
 }
 
+/// Starts an agent with its certificate from `certs`, and also returns its HTTP address.
+fn start_with_tls(
+    name: &'static str,
+    transport: &str,
+    certs: &str,
+    more: &[&str],
+) -> (Agent, String) {
+    let files = tls_files(certs, name);
+    let files: Vec<_> = files.iter().map(String::as_str).collect();
+    start(name, &[&["--transport", transport], &files[..], more].concat())
+}
+
 #[test]
 fn a_rejection_ends_when_its_seed_becomes_a_member() {
     for transport in ["quic", "tcp"] {
@@ -57,11 +69,7 @@ fn a_rejection_ends_when_its_seed_becomes_a_member() {
         let [trusted, own] = ["trusted", "own"].map(|name| dir.file(name));
         certs(&trusted, &["a", "b"], &[]);
         certs(&own, &["b"], &[]);
-        let start = |name, certs: &str, more: &[&str]| {
-            let files = tls_files(certs, name);
-            let files: Vec<_> = files.iter().map(String::as_str).collect();
-            start(name, &[&["--transport", transport], &files[..], more].concat())
-        };
+        let start = |name, certs: &str, more: &[&str]| start_with_tls(name, transport, certs, more);
 
         // Two spellings of the seed cause as many rejections as the cluster will have members.
         let (mut a, _) = start("a", &trusted, &[]);
@@ -73,6 +81,34 @@ fn a_rejection_ends_when_its_seed_becomes_a_member() {
         }
         b.ask("tls reload", "tls");
         a.ask(&format!("join {}", b.addr), "joined");
+        until(&http, "/readyz", "b is ready", |it| it.status == 200);
+    }
+}
+
+#[test]
+fn a_rejection_at_the_agents_own_address_ends_once_it_has_a_peer() {
+    for transport in ["quic", "tcp"] {
+        let dir = TempDir::new(&format!("own-rejection-{transport}"));
+        let [trusted, other] = ["trusted", "other"].map(|name| dir.file(name));
+        certs(&trusted, &["a", "b"], &[]);
+        certs(&other, &["b"], &[]);
+        let copy = |file: &str| {
+            std::fs::copy(format!("{trusted}/{file}"), format!("{other}/{file}")).unwrap();
+        };
+        let start = |name, certs: &str, more: &[&str]| start_with_tls(name, transport, certs, more);
+
+        // b is its own seed, in two spellings, and doesn't trust the CA of its own certificate.
+        copy("b.pem");
+        copy("b.key");
+        let (mut a, _) = start("a", &trusted, &[]);
+        let addr = start("b", &trusted, &[]).0.addr.clone();
+        let seeds = format!("{addr},b/{addr}");
+        let (mut b, http) = start("b", &other, &["--bind", &addr, "--join", &seeds]);
+        until(&http, "/readyz", "b rejects itself", |it| it.body.contains("could not join"));
+
+        copy("ca.pem");
+        b.ask("tls reload", "tls");
+        a.ask(&format!("join {addr}"), "joined");
         until(&http, "/readyz", "b is ready", |it| it.status == 200);
     }
 }

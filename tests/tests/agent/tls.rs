@@ -211,7 +211,7 @@ fn a_certificate_for_another_name_is_reported() {
     let output = run_to_end(&bound.iter().map(String::as_str).collect::<Vec<_>>());
     let reported = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), reported.lines().count()), (Some(2), 1), "{reported}");
-    for part in ["names are bound", "b.pem", "for \"b\"", "this node is \"a\""] {
+    for part in ["names are bound", "b.pem", "for \"b\"", "this node is \"a\"", "first DNS name"] {
         assert!(reported.contains(part), "{reported}");
     }
 
