@@ -117,7 +117,8 @@ impl Membership {
     /// Starts a push/pull with a failed member that has responded.
     ///
     /// Does nothing if the member is alive again, or while another reconnect is running, because
-    /// that one may bring back all failed members.
+    /// that one may bring back all failed members. Death notices do run concurrently, because each
+    /// member needs its own.
     pub(crate) fn start_reconnect(&mut self, member: Peer, purpose: ExchangePurpose) {
         let is_needed =
             !self.is_live(&member) && !self.io.is_exchanging(ExchangePurpose::Reconnect);
