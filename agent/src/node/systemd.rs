@@ -32,12 +32,14 @@ pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
         }
 
         while watch.changed().await.is_some() {
-            let members = node.member_count();
-            if members != reported {
-                reported = members;
-                send_update(&format!("STATUS=live members: {members}\n"));
+            // A busy manager gets the update later.
+            while node.member_count() != reported {
+                let members = node.member_count();
+                if send_update(&format!("STATUS=live members: {members}\n")) {
+                    reported = members;
+                }
+                sleep(STATUS_INTERVAL).await;
             }
-            sleep(STATUS_INTERVAL).await;
         }
     });
 }
@@ -47,12 +49,16 @@ pub(crate) fn report_stopping() {
     send_update("STOPPING=1\n");
 }
 
-/// Sends a message that the service can do without. It never blocks or warns, because a proxy for
-/// the socket may stop reading once the service is ready.
-fn send_update(message: &str) {
-    if let Err(error) = send(message, WhenFull::Fail) {
+/// Sends a message that the service can do without, and returns whether it was sent.
+///
+/// This never blocks or warns, because a proxy for the socket may stop reading once the service is
+/// ready.
+fn send_update(message: &str) -> bool {
+    let sent = send(message, WhenFull::Fail);
+    if let Err(error) = &sent {
         debug!(%error, "could not update the state at the service manager");
     }
+    sent.is_ok()
 }
 
 /// What to do if the socket's queue is full.

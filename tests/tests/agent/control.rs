@@ -256,13 +256,14 @@ fn assert_notifies(manager: &UnixDatagram, path: &str) {
 }
 
 #[test]
-fn a_service_manager_that_stops_reading_does_not_block_the_agent() {
+fn a_busy_service_manager_gets_the_status_later_and_does_not_block_a_stop() {
     let dir = TempDir::new("full-manager");
     let path = dir.file("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(BOUND)).unwrap();
     let mut command = Command::new(program());
     command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]).env("NOTIFY_SOCKET", &path);
+    command.env("RUST_LOG", "agent=debug");
     let mut a = Agent::spawn("a", command);
     manager.recv(&mut [0; 999]).unwrap();
 
@@ -275,7 +276,15 @@ fn a_service_manager_that_stops_reading_does_not_block_the_agent() {
     while fill().is_ok() {}
 
     let _b = Agent::start("b", &["--join", &a.addr]);
-    a.event_of("join", "b");
+    let log = a.log.take().unwrap();
+    while !log.recv_timeout(BOUND).unwrap().contains("could not update the state") {}
+
+    let mut message = [0; 999];
+    while !message.starts_with(b"STATUS=live members: 2") {
+        manager.recv(&mut message).unwrap();
+    }
+
+    while fill().is_ok() {}
     a.signal("TERM");
     assert!(a.end().0.success());
 }
