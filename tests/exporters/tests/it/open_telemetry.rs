@@ -187,7 +187,8 @@ async fn prometheus_stores_every_series_that_the_alerts_and_the_dashboard_use() 
     for file in ["alerts.yml", "grafana-dashboard.json"] {
         let text = std::fs::read_to_string(format!("../../docs/{file}")).unwrap();
         // An alert's annotations mention metrics in prose, without suffixes.
-        let queries = text.split("- alert:").filter_map(|rule| rule.split(" annotations:").next());
+        let rules = text.split("- alert:").flat_map(|it| it.split("- record:"));
+        let queries = rules.filter_map(|rule| rule.split(" annotations:").next());
         let words = queries.flat_map(|it| it.split(|c: char| !c.is_ascii_lowercase() && c != '_'));
         let used: BTreeSet<_> = words.filter(|word| word.starts_with("memberlist_")).collect();
         assert!(used.len() > 20, "{used:?}");
