@@ -7,7 +7,6 @@ use std::{env, fs, thread};
 
 use memberlist_tests::process::{BOUND, events, know_each_other};
 use memberlist_tests::program::{Agent, KEY, TempDir, program};
-use serde_json::Value;
 
 use crate::keys::keys;
 
@@ -30,14 +29,14 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three old members, and one new member that joins them.
+    /// Starts one new member, and three old members that join it.
     fn start(transport: &'static str) -> Self {
         let dir = TempDir::new(&format!("upgrade-{transport}"));
         let mut cluster = Self { dir, transport, agents: Vec::new(), round: 0 };
 
         let old = old_program();
         let members = OLD_NAMES.map(|name| (name, old.as_path()));
-        for (name, program) in members.into_iter().chain([(NEW_NAME, program())]) {
+        for (name, program) in [(NEW_NAME, program())].into_iter().chain(members) {
             cluster.write_config(name, program);
             cluster.start_member(name, program, &["--key", KEY]);
         }
@@ -61,12 +60,12 @@ impl Cluster {
         fs::write(self.config_file(name), output.stdout).unwrap();
     }
 
-    /// Starts a member from its files, and joins the longest-running member.
+    /// Starts a member from its files, and joins the member that started last.
     fn start_member(&mut self, name: &'static str, program: &Path, flags: &[&str]) {
         let mut command = Command::new(program);
         command.args(["--config", &self.config_file(name), "--json"]).args(flags);
         command.env_remove("RUST_LOG");
-        if let Some(seed) = self.agents.first() {
+        if let Some(seed) = self.agents.last() {
             command.args(["--join", &seed.addr]);
         }
 
@@ -74,7 +73,6 @@ impl Cluster {
         if !self.agents.is_empty() {
             agent.event("joined");
         }
-        agent.ask("state watch round", "state_snapshot");
         self.agents.push(agent);
     }
 
@@ -94,7 +92,7 @@ impl Cluster {
                 for message in [format!("all/{text}"), format!("one/{text}")] {
                     receiver.wait(&message, |line| line["text"] == message.as_str());
                 }
-                receiver.wait(&format!("the state {text}"), |line| changes_state_to(line, &text));
+                wait_for_state(receiver, &text);
             }
         }
     }
@@ -127,19 +125,16 @@ impl Cluster {
         for other in others {
             other.event_of("join", name);
             upgraded.event_of("join", other.name);
+            wait_for_state(upgraded, &format!("{}/{}", other.name, self.round));
         }
     }
 
     /// Gives the failure detectors time to reach a wrong verdict, which `stop` would then find.
     fn wait_for_probes(&mut self) {
-        let deadline = Instant::now() + BOUND;
         let targets: Vec<_> =
             self.agents.iter_mut().map(|it| probes(it) + WATCHED_PROBES).collect();
         for (agent, target) in self.agents.iter_mut().zip(targets) {
-            while probes(agent) < target {
-                assert!(Instant::now() < deadline, "{} has stopped probing", agent.name);
-                thread::sleep(Duration::from_millis(100));
-            }
+            until(&format!("{} has probed", agent.name), || probes(agent) >= target);
         }
     }
 
@@ -148,9 +143,20 @@ impl Cluster {
     }
 }
 
-fn changes_state_to(line: &Value, text: &str) -> bool {
-    let mut entries = line["entries"].as_array().into_iter().flatten();
-    line["event"] == "state_change" && entries.any(|entry| entry["text"] == text)
+/// Waits until some member's state has this value.
+fn wait_for_state(agent: &mut Agent, text: &str) {
+    until(&format!("{} has the state {text}", agent.name), || {
+        let state = agent.ask("state get", "state_get");
+        state["entries"].as_array().unwrap().iter().any(|entry| entry["text"] == text)
+    });
+}
+
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + BOUND;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        thread::sleep(Duration::from_millis(100));
+    }
 }
 
 fn probes(agent: &mut Agent) -> u64 {
