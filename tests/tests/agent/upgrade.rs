@@ -76,7 +76,7 @@ impl Cluster {
         self.agents.push(agent);
     }
 
-    /// Checks that broadcasts, member state, pings and messages get from every member to all others.
+    /// Checks that every member's broadcasts, state, pings and messages reach all others.
     fn exchange(&mut self) {
         self.round += 1;
         for _ in 0..self.agents.len() {
