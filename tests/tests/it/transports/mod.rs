@@ -6,6 +6,7 @@ mod ca_change;
 mod certificate_files;
 mod certificates;
 mod faulty;
+mod mesh;
 mod packet_limits;
 mod proxies;
 mod quic;

@@ -162,26 +162,3 @@ async fn a_stream_arrives_at_the_moment_of_the_idle_timeout() {
         assert!(timeout(SECOND, connect(&near, &far)).await.is_ok(), "after {millis} ms");
     }
 }
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_busy_mesh_keeps_at_most_nine_connections_per_node() {
-    let cluster = cluster();
-    let mut nodes = Vec::new();
-    for number in 0..40 {
-        nodes.push(start(&cluster, number).await);
-    }
-    try_join_all(nodes[1..].iter().map(|node| node.join(addr(0)))).await.unwrap();
-    sleep(30 * SECOND).await;
-    for node in &nodes[..24] {
-        node.broadcast("news").await.unwrap();
-        sleep(5 * SECOND).await;
-    }
-
-    let count = |transport: &Inner| match transport {
-        Inner::Quic(quic) => quic.connections().len(),
-        _ => unreachable!(),
-    };
-    let connections: usize = nodes.iter().map(|node| count(node.transport().inner())).sum();
-    assert!(connections <= 9 * nodes.len(), "{connections} connections");
-}
