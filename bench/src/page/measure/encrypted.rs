@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use memberlist_bench_fleet::protocol::{Answer, CallKind, Calls, Command};
 use memberlist_bench_fleet::table::{Spread, quantity};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use super::join_all;
 use crate::cluster::limits::Limits;
@@ -27,6 +29,9 @@ use crate::page::settings::{RUNS, Settings};
 const STAGGER: Duration = Duration::from_secs(4);
 
 const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest random delay of a broadcast. Without it, two clusters whose broadcasts coincide once
+/// would compete for the CPU every time.
+const BROADCAST_JITTER: Duration = Duration::from_secs(2);
 const BROADCAST_BYTES: usize = 200;
 /// Gossip ends within this time, so a broadcast that has missed a node by then never reaches it.
 const BROADCAST_LIMIT_MS: u64 = 10_000;
@@ -240,7 +245,9 @@ impl<'a> Cluster<'a> {
     fn broadcasts(&mut self, empty: &Usage) -> Result<(), String> {
         let mut times_ms = Vec::new();
         let mut next_at = Instant::now();
+        let mut rng = StdRng::seed_from_u64(self.worker.process().into());
         for number in 0..self.plan.settings.busy_s / BROADCAST_INTERVAL.as_secs() {
+            sleep(rng.random_range(Duration::ZERO..BROADCAST_JITTER));
             // The programs recognise a broadcast by its length.
             let bytes = BROADCAST_BYTES + number as usize;
             let answer = self.ask(&Command::Broadcast { bytes, limit_ms: BROADCAST_LIMIT_MS })?;
