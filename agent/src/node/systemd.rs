@@ -2,7 +2,7 @@
 //!
 //! Without a service manager, nothing is sent.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use memberlist::{AnyTransport, Memberlist};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-/// The minimum time between two status updates, so that a mass join doesn't flood the manager.
+/// How often the member count is checked. A watch would copy the member list on every change.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports that the agent is ready when it has members, or its first attempt to join has ended.
@@ -20,25 +20,28 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// is also ready if no seed answered, since it may be the first node. From then on, the status
 /// follows the member count.
 pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
+    if socket_name().is_none() {
+        return;
+    }
     tokio::spawn(async move {
         if super::wait_for_first_join(node.clone()).await.is_err() {
             return;
         }
-        let mut watch = node.watch_members();
         let mut reported = node.member_count();
         let ready = format!("READY=1\nSTATUS=live members: {reported}\n");
         if let Err(error) = send(&ready, WhenFull::Wait) {
             warn!(%error, "could not report the state to the service manager");
         }
 
-        while watch.changed().await.is_some() {
-            // A busy manager gets the update later.
-            while node.member_count() != reported {
-                let members = node.member_count();
-                if send_update(&format!("STATUS=live members: {members}\n")) {
-                    reported = members;
-                }
-                sleep(STATUS_INTERVAL).await;
+        loop {
+            sleep(STATUS_INTERVAL).await;
+            let members = node.member_count();
+            if members == reported {
+                continue;
+            }
+            // A busy manager gets the update in a later round.
+            if send_update(&format!("STATUS=live members: {members}\n")) {
+                reported = members;
             }
         }
     });
@@ -70,13 +73,15 @@ enum WhenFull {
 
 /// Sends a message as `sd_notify` does.
 fn send(message: &str, when_full: WhenFull) -> io::Result<()> {
-    let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
-        return Ok(());
-    };
+    let Some(name) = socket_name() else { return Ok(()) };
     let socket = UnixDatagram::unbound()?;
     socket.set_nonblocking(when_full == WhenFull::Fail)?;
     socket.send_to_addr(message.as_bytes(), &address(&name)?)?;
     Ok(())
+}
+
+fn socket_name() -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
 /// A name that starts with `@` is in the abstract namespace of Linux.
