@@ -29,8 +29,8 @@ use crate::page::settings::{RUNS, Settings};
 const STAGGER: Duration = Duration::from_secs(4);
 
 const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest random delay of a broadcast. Without it, two clusters whose broadcasts coincide once
-/// would compete for the CPU every time.
+/// The maximum random delay before each broadcast. The clusters share a host, so without it two of
+/// them could broadcast in step and compete for the CPU in every sample.
 const BROADCAST_JITTER: Duration = Duration::from_secs(2);
 const BROADCAST_BYTES: usize = 200;
 /// Gossip ends within this time, so a broadcast that has missed a node by then never reaches it.
