@@ -107,6 +107,12 @@ impl Steadiness {
         self.incidents.iter().filter(move |it| it.counts() && now <= it.first_at + PERIOD)
     }
 
+    /// Returns whether the last refutation is recent, and came after `missing_since`.
+    fn has_just_refuted(&self, missing_since: Instant, now: Instant) -> bool {
+        let last_at = self.incidents.back().map(|incident| incident.last_at);
+        last_at.is_some_and(|at| missing_since <= at && now < at + ONE_INCIDENT)
+    }
+
     fn note_refutation(&mut self, counts_by_default: bool, now: Instant) {
         let running = self.incidents.back_mut().filter(|last| now < last.first_at + ONE_INCIDENT);
         if let Some(incident) = running {
@@ -173,8 +179,10 @@ impl Membership {
         if !self.local.steadiness.reunion.as_ref().is_some_and(is_same_partition) {
             self.assign_side(now);
             self.local.steadiness.reunion = None;
-            // The other side has probably declared this node dead, and no packet will say so.
-            if self.receives_no_packets(now) && self.verifies_deaths() {
+            // The other side has probably declared this node dead. Without packets, this node may
+            // not hear about that, so it raises its incarnation unless it already has.
+            let may_miss_accusation = self.receives_no_packets(now) && self.verifies_deaths();
+            if may_miss_accusation && !self.local.steadiness.has_just_refuted(since, now) {
                 self.renew(self.local.incarnation(), now);
             }
         }

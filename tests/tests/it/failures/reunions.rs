@@ -231,6 +231,18 @@ async fn seed_checks_heal_a_partition_without_udp() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reunion_without_udp_raises_each_incarnation_once() {
+    let case = Case { cut_seconds: 20, is_lan: true, has_udp: false, ..WAN };
+    let (cluster, nodes) = case.start(0).await;
+    let incarnation = |node: &TestNode| node.member(node.name()).unwrap().incarnation;
+    let expected: Vec<u32> = nodes.iter().map(|node| incarnation(node) + 1).collect();
+
+    case.partition(&cluster).await;
+    case.until_whole(&nodes.iter().collect::<Vec<_>>(), 45).await;
+    assert_eq!(nodes.iter().map(incarnation).collect::<Vec<_>>(), expected);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reused_address_merges_no_clusters_without_udp() {
     for format in [WireFormat::Native, WireFormat::Hashicorp] {
         let case = Case { members: 3, has_udp: false, format, ..WAN };
