@@ -257,9 +257,9 @@ impl<T: Transport> Memberlist<T> {
     ///    queued requests fail with [`RequestError::NoHandler`](crate::RequestError::NoHandler),
     ///    which is safe to retry.
     /// 2. It rejects new reliable messages, and waits up to 1 s for its last responses and receipts
-    ///    to arrive. Senders retry rejected messages for up to `stream_timeout`, so these survive a
-    ///    quick restart but are slow to fail after a final stop. Messages in Go's format and from
-    ///    0.1.0 are still accepted, because their senders wouldn't retry.
+    ///    to arrive. Senders retry for about `stream_timeout`, so a rejected message is still
+    ///    delivered if the node restarts within that time. Messages in Go's format and from 0.1.0
+    ///    are still accepted, because their senders wouldn't retry.
     ///
     /// With no handler running, the first wait ends early once all undelivered responses are
     /// overdue: older than that limit, plus 1 s per 2 kB of their total size.
