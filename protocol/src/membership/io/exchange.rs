@@ -132,6 +132,10 @@ pub(crate) enum Purpose {
     Reconnect,
     /// A push/pull that tells a member it was declared dead, when no packet can. See `reconnect`.
     DeathNotice,
+    /// A push/pull that asks whether this node was declared dead at this incarnation.
+    OwnDeath {
+        incarnation: u32,
+    },
     ReconnectPing,
     SeedPing,
     ProbePing,
@@ -290,6 +294,10 @@ impl Membership {
                 if is_delivered {
                     self.start_reconnect(peer, Purpose::Reconnect);
                 }
+            }
+            Purpose::OwnDeath { incarnation } => {
+                self.own_death_answered(&peer, incarnation, &response, now);
+                self.push_pull_ended(id, Exchange { peer, purpose, retry }, response, now);
             }
             Purpose::Join | Purpose::Meet | Purpose::Periodic | Purpose::Reconnect => {
                 self.push_pull_ended(id, Exchange { peer, purpose, retry }, response, now);

@@ -14,6 +14,11 @@
 //! A node that receives no packets, as behind a firewall that blocks UDP, repeats each unanswered
 //! ping over a stream. A stream ping can't carry the incarnation, so two push/pulls follow its ack:
 //! the first tells the member that it was declared dead, and the second fetches its refutation.
+//!
+//! Such a node may also have been declared dead itself, and no packet will say so. When a partition
+//! ends, it therefore asks the first returning member for its state. Raising the incarnation right
+//! away would heal the cluster too, but would outdate the death before the node could report it and
+//! count it towards its [mark](crate::membership::local::steady).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,9 +28,10 @@ use rand::RngExt;
 use crate::membership::correct::DisputedRecord;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::probe::pings::Purpose;
+use crate::membership::sync::merge::name_at;
 use crate::membership::timer::Timer;
-use crate::membership::{Membership, StreamRequestKind};
-use crate::node::{NodeState, Peer};
+use crate::membership::{Membership, StreamRequestKind, StreamResponse};
+use crate::node::{Node, NodeState, Peer};
 
 /// The maximum number of members that a node pings in one interval.
 const MAX_PINGS: usize = 8;
@@ -124,6 +130,50 @@ impl Membership {
             !self.is_live(&member) && !self.io.is_exchanging(ExchangePurpose::Reconnect);
         if is_needed && !self.local.has_left() {
             self.start_exchange(member, StreamRequestKind::PushPull { join: false }, purpose);
+        }
+    }
+
+    /// Starts a push/pull with the first member of a reunion, if no packets arrive.
+    pub(crate) fn ask_about_own_death(&mut self, returned: &Node, now: Instant) {
+        if self.receives_no_packets(now) && self.verifies_deaths() {
+            let purpose = ExchangePurpose::OwnDeath { incarnation: self.local.incarnation() };
+            let kind = StreamRequestKind::PushPull { join: false };
+            self.start_exchange(Peer::of(returned), kind, purpose);
+        }
+    }
+
+    /// Makes sure that the other side of a partition accepts this node again. `incarnation` is the
+    /// one that this node had when it asked.
+    pub(crate) fn own_death_answered(
+        &mut self,
+        member: &Peer,
+        incarnation: u32,
+        response: &StreamResponse,
+        now: Instant,
+    ) {
+        if self.local.incarnation() != incarnation || self.local.has_left() {
+            return;
+        }
+        // A member that has left omits every record but its own, so its state proves nothing.
+        let listed_as = match response {
+            StreamResponse::PushPull(state)
+                if name_at(member, &state.nodes) == member.name.as_ref() =>
+            {
+                Some(state.nodes.iter().find(|it| self.is_self(&it.node.id)).map(|it| it.state))
+            }
+            _ => None,
+        };
+        match listed_as {
+            // The member has already reaped this node.
+            Some(None) => self.refute(incarnation, NodeState::Dead, member.name.as_deref(), now),
+            // The merge refutes this.
+            Some(Some(NodeState::Suspect | NodeState::Dead | NodeState::Left)) => {}
+            // Other members on that side may still have declared this node dead.
+            Some(Some(NodeState::Alive)) | None => {
+                if self.receives_no_packets(now) {
+                    self.renew(incarnation, now);
+                }
+            }
         }
     }
 }

@@ -179,11 +179,8 @@ impl Membership {
         if !self.local.steadiness.reunion.as_ref().is_some_and(is_same_partition) {
             self.assign_side(now);
             self.local.steadiness.reunion = None;
-            // The other side has probably declared this node dead. Without packets, this node may
-            // not hear about that, so it raises its incarnation unless it already has.
-            let may_miss_accusation = self.receives_no_packets(now) && self.verifies_deaths();
-            if may_miss_accusation && !self.local.steadiness.has_just_refuted(since, now) {
-                self.renew(self.local.incarnation(), now);
+            if !self.local.steadiness.has_just_refuted(since, now) {
+                self.ask_about_own_death(node, now);
             }
         }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::membership::{StreamRequestKind, StreamResponse};
+use crate::error::ExchangeError;
+use crate::membership::{OperationId, StreamRequestKind, StreamResponse};
 use crate::wire::WireFormat;
 
 /// Returns the default settings for reconnecting, without periodic push/pulls, which would have the
@@ -447,4 +448,62 @@ fn a_manual_ping_does_not_bring_a_node_back_that_left() {
     assert!((0..3).all(|i| net.state(i, 3).is_none_or(|state| state == NodeState::Left)));
     let packets = net.log.iter().filter(|(from, _)| *from == 3).count();
     assert!(packets < 100, "{packets} packets for twenty pings");
+}
+
+/// Returns a node that receives no packets, and the push/pull that it starts when `n1` returns.
+fn after_silent_reunion() -> (SingleNode, OperationId) {
+    let config = Config { stream_ping: false, ..quiet() };
+    let mut one = SingleNode::with_members(config, 1);
+    one.advance(secs(60));
+    assert_eq!(one.machine.live_members(), 1);
+    while one.machine.poll_stream_request().is_some() {}
+
+    one.machine.testing_alive(&alive("n1", 1, 2), one.now);
+    let mut requests = std::iter::from_fn(|| one.machine.poll_stream_request());
+    let request = requests.find(|it| it.kind == StreamRequestKind::PushPull { join: false });
+    assert_eq!(one.incarnation(0), 1, "a higher incarnation would outdate a reported death");
+    one.events();
+    (one, request.unwrap().id)
+}
+
+/// Returns the events about this node's incarnation.
+fn own_raises(one: &mut SingleNode) -> Vec<String> {
+    let mut names = one.event_names();
+    names.retain(|name| name.starts_with("refuted") || name == "renewed n0");
+    names
+}
+
+#[test]
+fn without_packets_a_reunion_raises_the_incarnation_once_and_reports_only_real_deaths() {
+    use NodeState::{Alive, Dead, Left, Suspect};
+    let state = |records| StreamResponse::PushPull(state_of(false, records));
+    let timeout = ExchangeError::Timeout { peer: peer(1), timeout: secs(10) };
+    for (response, expected) in [
+        (state(vec![record(1, 2, Alive), record(0, 1, Dead)]), "refuted 2"),
+        (state(vec![record(1, 2, Alive), record(0, 1, Suspect)]), "refuted 2"),
+        (state(vec![record(1, 2, Alive)]), "refuted 2"),
+        (state(vec![record(1, 2, Alive), record(0, 1, Alive)]), "renewed n0"),
+        (state(vec![record(1, 2, Left)]), "renewed n0"),
+        (StreamResponse::Failed(timeout), "renewed n0"),
+    ] {
+        let case = format!("{response:?}");
+        let (mut one, request) = after_silent_reunion();
+        one.machine.handle_stream_response(request, response, one.now);
+        assert_eq!(own_raises(&mut one), [expected], "{case}");
+    }
+}
+
+#[test]
+fn a_packet_during_the_reunion_makes_a_further_raise_unnecessary() {
+    let reaped = vec![record(1, 2, NodeState::Alive)];
+    let listed = vec![record(1, 2, NodeState::Alive), record(0, 1, NodeState::Alive)];
+    for (message, records, expected) in
+        [(suspect("n0", 1, "n1"), reaped, &["refuted 2"][..]), (ping(1, "n1", 1), listed, &[])]
+    {
+        let (mut one, request) = after_silent_reunion();
+        one.receive(1, &[message]);
+        let response = StreamResponse::PushPull(state_of(false, records));
+        one.machine.handle_stream_response(request, response, one.now);
+        assert_eq!(own_raises(&mut one), expected);
+    }
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use memberlist::{Builder, Config, Member};
-use memberlist_tests::Cluster;
+use memberlist::memory::LinkConfig;
+use memberlist::{Builder, Config, Event, Member};
 use memberlist_tests::cluster::addr_on_one_host as addr;
+use memberlist_tests::{Cluster, EventLog, TestNode};
 use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
@@ -68,5 +69,75 @@ async fn cuts_that_just_outlast_the_isolation_mark_the_member() {
         }
         sleep(Duration::from_secs(20)).await;
         assert!(!nodes[0].member("n4").unwrap().is_steady(), "{beyond_isolation:?}");
+    }
+}
+
+/// The last member loses its link three times, and is declared dead each time.
+#[derive(Clone, Copy, Debug)]
+struct Flapping {
+    members: u16,
+    is_lan: bool,
+    has_udp: bool,
+    cut_seconds: u64,
+}
+
+impl Flapping {
+    async fn start(self, seed: u64) -> (Cluster, Vec<TestNode>) {
+        let cluster = Cluster::in_memory(seed);
+        cluster.network().set_default_link(LinkConfig {
+            delay: Duration::from_millis(if self.is_lan { 1 } else { 75 }),
+            packets_ok: self.has_udp,
+            ..LinkConfig::default()
+        });
+        let mut nodes = Vec::new();
+        for i in 0..self.members {
+            let name = format!("n{i}");
+            let mut config = if self.is_lan { Config::lan(name) } else { Config::wan(name) };
+            config.seeds = vec![addr(0).to_string(), addr(1).to_string()];
+            nodes.push(cluster.start_at(addr(i), Builder::new(config)).await);
+        }
+        sleep(Duration::from_millis(20_000 + seed * 7_919 % 10_000)).await;
+        (cluster, nodes)
+    }
+
+    async fn is_reported_and_marked(self, seed: u64) {
+        let (cluster, nodes) = self.start(seed).await;
+        let (flapping, others) = nodes.split_last().unwrap();
+        for cut in 1..=3 {
+            let case = format!("cut {cut}, seed {seed}, {self:?}");
+            let log = EventLog::of(flapping).await;
+            let addrs: Vec<_> = others.iter().map(TestNode::addr).collect();
+            cluster.network().partition(&[flapping.addr()], &addrs);
+            sleep(Duration::from_secs(self.cut_seconds)).await;
+            assert_eq!(others[0].member_count(), others.len(), "{case}");
+
+            cluster.network().heal();
+            sleep(Duration::from_secs(60)).await;
+            assert!(nodes.iter().all(|node| node.alive_members().len() == nodes.len()), "{case}");
+            assert_ne!(log.count(|event| matches!(event, Event::Refuted { .. })), 0, "{case}");
+        }
+        assert!(!others[0].member(flapping.name()).unwrap().is_steady(), "seed {seed}, {self:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_member_learns_of_its_death_from_a_merged_state() {
+    for seed in 0..4 {
+        let case = Flapping { members: 3, is_lan: false, has_udp: true, cut_seconds: 60 };
+        case.is_reported_and_marked(seed).await;
+    }
+}
+
+/// The longer cut outlasts both the isolation and the others' records of the dead member.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_returning_member_learns_of_each_death_in_any_small_cluster() {
+    for members in 2..=5 {
+        for (is_lan, has_udp) in [(true, true), (true, false), (false, true), (false, false)] {
+            for (seed, cut_seconds) in [(0, 60), (1, 200)] {
+                let case = Flapping { members, is_lan, has_udp, cut_seconds };
+                case.is_reported_and_marked(seed).await;
+            }
+        }
     }
 }
