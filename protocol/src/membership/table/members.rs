@@ -382,12 +382,9 @@ impl Members {
     fn move_to_zone(&mut self, position: usize, node: &Node) {
         let record = &mut self.ring[position];
         let former = record.zone;
-        let is_live = record.state.is_live();
         record.zone = self.zones.add(node);
-        if is_live {
-            self.zones.set_live(former, false);
-            self.zones.set_live(record.zone, true);
-        }
+        self.zones.uncount(former, record.state);
+        self.zones.count(record.zone, record.state);
         self.zones.remove(former);
     }
 
@@ -433,8 +430,8 @@ impl Members {
     /// Sets the zone of a new record. If the member is live, counts it and adds it to the view.
     fn count(&mut self, record: &mut Record) {
         record.zone = self.zones.add(&record.node);
+        self.zones.count(record.zone, record.state);
         if record.state.is_live() {
-            self.zones.set_live(record.zone, true);
             self.live += 1;
             self.view.add(record.id.as_str(), record.incarnation);
         }
@@ -449,9 +446,8 @@ impl Members {
         let is_live = state.is_live();
         self.live -= usize::from(was_live);
         self.live += usize::from(is_live);
-        if was_live != is_live {
-            self.zones.set_live(record.zone, is_live);
-        }
+        self.zones.uncount(record.zone, record.state);
+        self.zones.count(record.zone, state);
         match (was_live, is_live) {
             (false, true) => self.view.add(record.id.as_str(), record.incarnation),
             (true, false) => self.view.remove(record.id.as_str(), record.incarnation),

@@ -79,10 +79,15 @@ impl Membership {
         let is_remote = !self.own_record().is_near(zone) && !subject.is_near(zone);
         let has_neighbours = self.members.zones().live(subject.zone()) > SMALL_CLUSTER;
 
+        // A lost zone causes a report about each of its members, so avoid scanning the table for
+        // every one. Outside a reunion, only suspects can be cut off.
+        let may_be_cut_off =
+            self.members.zones().suspects(zone) > 1 || self.is_in_current_reunion(now, now);
+
         // A single missing member is more likely a lost host than a partition.
         let live = self.members.iter().filter(|it| it.zone() == zone && it.state().is_live());
         let cut_off = live.filter(|member| self.was_cut_off(&member.id, now));
-        is_remote && has_neighbours && cut_off.count() > 1
+        is_remote && has_neighbours && may_be_cut_off && cut_off.take(2).count() == 2
     }
 
     /// Returns whether a member is unreachable from this node, or was until a moment ago.

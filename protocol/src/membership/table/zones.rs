@@ -1,9 +1,9 @@
-//! The zones of the members, and the number of live members in each.
+//! The members' zones, and how many live and suspect members each one has.
 
 use ecow::EcoString;
 
 use super::digest::{RING_KEY, hash};
-use crate::node::Node;
+use crate::node::{Node, NodeState};
 
 /// The maximum number of zones. Members of further zones count as members without a zone.
 const MAX_ZONES: usize = u8::MAX as usize;
@@ -17,7 +17,7 @@ impl ZoneId {
     pub(crate) const NONE: Self = Self(0);
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Zone {
     name: EcoString,
     /// The place of the zone on the probe ring.
@@ -25,6 +25,7 @@ struct Zone {
     /// The number of records, dead and left members included.
     records: u32,
     live: u32,
+    suspects: u32,
 }
 
 /// All zones. The zone with the number `n` is at the position `n - 1`.
@@ -41,7 +42,7 @@ impl Zones {
             Some(at) => at,
             None if self.0.len() == MAX_ZONES => return ZoneId::NONE,
             None => {
-                self.0.push(Zone { name: EcoString::new(), place: 0, records: 0, live: 0 });
+                self.0.push(Zone::default());
                 self.0.len() - 1
             }
         };
@@ -62,14 +63,19 @@ impl Zones {
         }
     }
 
-    /// Counts a member that has become live, or is no longer live.
-    pub(crate) fn set_live(&mut self, zone: ZoneId, is_live: bool) {
+    /// Counts a member in this state.
+    pub(crate) fn count(&mut self, zone: ZoneId, state: NodeState) {
         if let Some(zone) = self.get_mut(zone) {
-            if is_live {
-                zone.live += 1;
-            } else {
-                zone.live -= 1;
-            }
+            zone.live += u32::from(state.is_live());
+            zone.suspects += u32::from(state == NodeState::Suspect);
+        }
+    }
+
+    /// Reverts [`count`](Self::count), before a member changes its state or zone.
+    pub(crate) fn uncount(&mut self, zone: ZoneId, state: NodeState) {
+        if let Some(zone) = self.get_mut(zone) {
+            zone.live -= u32::from(state.is_live());
+            zone.suspects -= u32::from(state == NodeState::Suspect);
         }
     }
 
@@ -80,6 +86,11 @@ impl Zones {
     /// Returns the number of live members in a zone. It is 0 for [`ZoneId::NONE`].
     pub(crate) fn live(&self, zone: ZoneId) -> usize {
         self.get(zone).map_or(0, |zone| zone.live as usize)
+    }
+
+    /// Returns the number of suspects in a zone. It is 0 for [`ZoneId::NONE`].
+    pub(crate) fn suspects(&self, zone: ZoneId) -> usize {
+        self.get(zone).map_or(0, |zone| zone.suspects as usize)
     }
 
     /// Returns the place of a zone on the probe ring. Unlike its number, this is the same at all
@@ -120,9 +131,9 @@ mod tests {
         let (a, b) = (zones.add(&node("a")), zones.add(&node("b")));
         assert_eq!((zones.add(&node("a")), zones.add(&node(""))), (a, ZoneId::NONE));
         for zone in [a, a, b, ZoneId::NONE] {
-            zones.set_live(zone, true);
+            zones.count(zone, NodeState::Alive);
         }
-        zones.set_live(b, false);
+        zones.uncount(b, NodeState::Alive);
         assert_eq!([a, b, ZoneId::NONE].map(|zone| zones.live(zone)), [2, 0, 0]);
         assert_eq!(zones.with_live().collect::<Vec<_>>(), [a]);
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::*;
+use crate::extensions::Extensions;
 use crate::node::{NodeId, Versions};
 
 /// Returns a table of `n` members. The first `alive` ones are alive, the others dead.
@@ -86,5 +87,38 @@ fn removed_records_are_not_found_and_the_others_are() {
         let name = format!("n{i}");
         let found = members.get(&name).map(|record| record.id.as_str().to_owned());
         assert_eq!(found, (i < 20).then_some(name));
+    }
+}
+
+#[test]
+fn zone_counts_follow_each_change_of_state_or_zone() {
+    use NodeState::{Alive, Dead, Left, Suspect};
+    let node = |number: u16, zone: &str| {
+        let id = NodeId::new(&format!("n{number}")).unwrap();
+        let mut node =
+            Node::new(id, ([10, 0, 0, 1], number).into(), Bytes::new(), Versions::default());
+        node.extensions = Extensions::own(&[], false, zone, crate::RunId::new(1), None);
+        Arc::new(node)
+    };
+    let mut rng = seeded_rng(3);
+    let mut members = Members::new(8, &mut rng);
+    let now = Instant::now();
+
+    for _ in 0..2000 {
+        let node = node(rng.random_range(1..8), ["", "a", "b", "c"][rng.random_range(0..4)]);
+        let state = [Alive, Suspect, Dead, Left][rng.random_range(0..4)];
+        match (members.position(node.id.as_str()), rng.random_range(0..5)) {
+            (None, _) => drop(members.insert(Record::new(node, 1, Alive, now), &mut rng)),
+            (Some(at), 0 | 1) => members.set_state(at, state, now),
+            (Some(at), 2 | 3) => members.set_node(at, node),
+            (Some(_), _) => drop(members.discard(|record| record.state().is_gone())),
+        }
+
+        for zone in members.iter().map(Record::zone).filter(|zone| *zone != ZoneId::NONE) {
+            let count =
+                |state| members.iter().filter(|it| (it.zone, it.state) == (zone, state)).count();
+            assert_eq!(members.zones().suspects(zone), count(Suspect));
+            assert_eq!(members.zones().live(zone), count(Alive) + count(Suspect));
+        }
     }
 }
