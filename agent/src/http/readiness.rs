@@ -80,10 +80,9 @@ impl Readiness {
             }
         };
 
-        // A rejection is over once its seed is a member. That includes this node itself, unless it
-        // is alone and still has a problem with its keys or certificate.
-        let is_locked_out = members <= 1 && findings.iter().any(|it| is_lockout(&it));
-        let listed = if is_locked_out { Vec::new() } else { node.members() };
+        // A rejection is over once its seed is a member. A lone node keeps retrying, so its results
+        // are current, and a rejection from its own address may come from another process.
+        let listed = if members > 1 { node.members() } else { Vec::new() };
         let errors = (attempts.iter())
             .filter(|attempt| listed.iter().all(|member| member.addr() != attempt.addr))
             .filter_map(|attempt| attempt.result.as_ref().err());

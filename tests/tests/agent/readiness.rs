@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use memberlist_tests::process::BOUND;
-use memberlist_tests::program::{Agent, TempDir, program};
+use memberlist_tests::program::{Agent, KEY, TempDir, program};
 
 use crate::observability::http::{start, until};
 use crate::tls::{certs, tls_files};
@@ -111,4 +111,46 @@ fn a_rejection_at_the_agents_own_address_ends_once_it_has_a_peer() {
         a.ask(&format!("join {addr}"), "joined");
         until(&http, "/readyz", "b is ready", |it| it.status == 200);
     }
+}
+
+/// This happens when the seed's configuration is copied to another host.
+#[test]
+fn an_agent_that_advertises_the_address_of_its_rejecting_seed_is_not_ready() {
+    let setups: [&[&str]; 5] = [
+        &[],
+        &["--transport", "tcp"],
+        &["--transport", "quic", "--key", KEY],
+        &["--wire", "hashicorp"],
+        &["--label", "blue"],
+    ];
+    for setup in setups {
+        // Only the joiner has the label, so that the seed closes the stream without a reason.
+        let seed = Agent::start("seed", if setup.contains(&"--label") { &[] } else { setup });
+        let flags = [setup, &["--advertise", &seed.addr, "--join", &seed.addr]].concat();
+        let (_joiner, http) = start("b", &flags);
+        until(&http, "/readyz", &format!("the seed rejects b with {setup:?}"), |it| {
+            it.status == 503 && it.body.contains("could not join")
+        });
+    }
+}
+
+#[test]
+fn a_lone_agent_that_is_its_own_seed_is_ready_once_it_trusts_itself() {
+    let dir = TempDir::new("lone-rejection");
+    let [trusted, other] = ["trusted", "other"].map(|name| dir.file(name));
+    certs(&trusted, &["a"], &[]);
+    certs(&other, &["a"], &[]);
+    let copy = |file: &str| {
+        std::fs::copy(format!("{trusted}/{file}"), format!("{other}/{file}")).unwrap();
+    };
+
+    copy("a.pem");
+    copy("a.key");
+    let addr = start_with_tls("a", "quic", &trusted, &[]).0.addr.clone();
+    let (mut a, http) = start_with_tls("a", "quic", &other, &["--bind", &addr, "--join", &addr]);
+    until(&http, "/readyz", "a rejects itself", |it| it.body.contains("could not join"));
+
+    copy("ca.pem");
+    a.ask("tls reload", "tls");
+    until(&http, "/readyz", "a is ready", |it| it.status == 200);
 }
