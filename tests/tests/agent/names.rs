@@ -1,10 +1,10 @@
-//! `/etc/hosts` and `/etc/resolv.conf` change while an agent runs.
+//! How an agent uses `/etc/hosts` and `/etc/resolv.conf`.
 //!
-//! Replacing these files for one process takes root and a mount namespace, so the test runs by
-//! `-- --ignored`.
+//! Replacing these files for one process takes root and a mount namespace, so these tests only run
+//! with `-- --ignored`.
 
 use std::fs;
-use std::net::UdpSocket;
+use std::net::{Ipv6Addr, UdpSocket};
 use std::process::Command;
 use std::thread;
 
@@ -15,22 +15,19 @@ use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::namespaces::Namespaces;
 
-/// A loopback address that no other test uses. It is needed because the port of name servers is
-/// fixed.
-const NAME_SERVER: &str = "127.99.53.53";
+const SEED_RECORD: RData = RData::A(A::new(127, 0, 0, 1));
 
-/// Answers all A queries with 127.0.0.1, and other queries with no records, until the test process
-/// exits.
-fn serve_names() {
-    let socket = UdpSocket::bind((NAME_SERVER, 53)).unwrap();
+/// Responds to queries until the test process exits. The port of name servers is fixed, so each
+/// test needs a loopback address of its own.
+fn serve_names(ip: &str, record: fn(&str, RecordType) -> Option<RData>) {
+    let socket = UdpSocket::bind((ip, 53)).unwrap();
     thread::spawn(move || {
         let mut packet = [0; 4096];
         while let Ok((len, from)) = socket.recv_from(&mut packet) {
             let request = Message::from_vec(&packet[..len]).unwrap();
             let query = request.queries[0].clone();
             let mut answer = request.into_response();
-            if query.query_type() == RecordType::A {
-                let data = RData::A(A::new(127, 0, 0, 1));
+            if let Some(data) = record(&query.name().to_lowercase().to_utf8(), query.query_type()) {
                 answer.add_answer(Record::from_rdata(query.name().clone(), 60, data));
             }
             socket.send_to(&answer.to_vec().unwrap(), from).unwrap();
@@ -38,23 +35,29 @@ fn serve_names() {
     });
 }
 
-#[test]
-#[ignore = "needs root, to create a mount namespace"]
-fn changed_hosts_and_name_servers_are_used_at_once() {
+/// Starts an agent that sees `hosts` and `resolv.conf` in `dir` as its files in `/etc`.
+fn start_with_files_in(dir: &TempDir) -> Agent {
     let namespace = Command::new("unshare").args(["--mount", "true"]).status();
     assert!(namespace.unwrap().success(), "mount namespaces need root");
-    let dir = TempDir::new("names");
     let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| dir.file(name));
     fs::write(&hosts, "").unwrap();
     fs::write(&servers, "").unwrap();
 
-    let seed = Agent::start("seed", &["--preset", "local"]);
-    let (_, port) = seed.addr.rsplit_once(':').unwrap();
     let mount = r#"mount --bind "$1" /etc/hosts && mount --bind "$2" /etc/resolv.conf && shift 2 && exec "$@""#;
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", mount, "sh", &hosts, &servers]).arg(program());
     command.args(["--name", "node", "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
-    let mut node = Agent::spawn("node", command);
+    Agent::spawn("node", command)
+}
+
+#[test]
+#[ignore = "needs root, to create a mount namespace"]
+fn changed_hosts_and_name_servers_are_used_at_once() {
+    let dir = TempDir::new("names");
+    let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| dir.file(name));
+    let seed = Agent::start("seed", &["--preset", "local"]);
+    let (_, port) = seed.addr.rsplit_once(':').unwrap();
+    let mut node = start_with_files_in(&dir);
 
     let join = |host: &str| format!("join {host}:{port}");
     let error = node.ask(&join("one.test"), "error");
@@ -63,9 +66,35 @@ fn changed_hosts_and_name_servers_are_used_at_once() {
     fs::write(&hosts, "127.0.0.1 one.test\n").unwrap();
     node.ask(&join("one.test"), "joined");
 
-    serve_names();
-    fs::write(&servers, format!("nameserver {NAME_SERVER}\n")).unwrap();
+    serve_names("127.99.53.53", |_, kind| (kind == RecordType::A).then_some(SEED_RECORD));
+    fs::write(&servers, "nameserver 127.99.53.53\n").unwrap();
     node.ask(&join("two.test"), "joined");
+}
+
+#[test]
+#[ignore = "needs root, to create a mount namespace"]
+fn short_names_follow_the_search_list_of_resolv_conf() {
+    serve_names("127.99.53.54", |name, kind| match (name, kind) {
+        ("seeds.stage.test." | "seeds.eu.stage.test.", RecordType::A) => Some(SEED_RECORD),
+        ("seeds.prod.test." | "seeds.eu.", RecordType::A) => Some(RData::A(A::new(127, 99, 0, 9))),
+        ("seeds.prod.test.", RecordType::AAAA) => Some(RData::AAAA(Ipv6Addr::LOCALHOST.into())),
+        _ => None,
+    });
+    let dir = TempDir::new("search-list");
+    let seed = Agent::start("seed", &["--preset", "local"]);
+    let (_, port) = seed.addr.rsplit_once(':').unwrap();
+    let mut node = start_with_files_in(&dir);
+
+    for (lines, name) in [
+        ("domain prod.test\nsearch stage.test", "seeds"),
+        ("search prod.test\ndomain stage.test", "seeds"),
+        ("search other.test stage.test prod.test", "seeds"),
+        ("search stage.test\noptions ndots:2", "seeds.eu"),
+    ] {
+        fs::write(dir.file("resolv.conf"), format!("nameserver 127.99.53.54\n{lines}\n")).unwrap();
+        let joined = node.ask(&format!("join {name}:{port}"), "joined").to_string();
+        assert!(!joined.contains("127.99.0.9") && !joined.contains("::1"), "{lines}: {joined}");
+    }
 }
 
 /// `inet_aton` reads `127.1` as an address. No name server knows it, so only the system's resolver

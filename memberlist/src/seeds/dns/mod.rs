@@ -5,6 +5,9 @@
 //! `_memberlist._udp.example.com`, is queried for SRV records (RFC 2782). A truncated answer is
 //! fetched again over TCP, so a name may have hundreds of addresses.
 //!
+//! We expand the [search list](search_list) and [try its names](search) ourselves, because hickory's
+//! rules differ from those of other programs on the host.
+//!
 //! Unless servers are configured explicitly, lookups fall back to the system resolver, which may
 //! know more names, for example through mDNS or a VPN on macOS.
 //!
@@ -14,30 +17,25 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use hickory_resolver::Hosts;
-use hickory_resolver::config::LookupIpStrategy;
 use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::time::{Instant, timeout};
 
-use self::servers::{MAX_QUERIES, NO_RECORDS, Resolvers, Servers, describe, is_unknown};
+use self::search::{Search, Wanted, grace};
+use self::servers::{MAX_QUERIES, NO_RECORDS, Servers, describe, is_unknown};
 use self::settings::Dns;
 use crate::seeds::target::{Target, Weighted};
 use crate::seeds::{detached, system};
 
+mod search;
+mod search_list;
 mod servers;
 pub(crate) mod settings;
-
-/// How long a lookup waits for each further answer after the first address.
-///
-/// If the first address took longer than this, the lookup waits for as long as the first address
-/// took. A name server that drops AAAA queries thus usually delays a join by only half a second.
-const GRACE: Duration = Duration::from_millis(500);
 
 /// Resolves host names and services.
 #[derive(Debug)]
@@ -55,16 +53,14 @@ impl Lookup {
     /// # Errors
     /// Returns a string with the reason if there are none.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
-        let resolvers = self.sources().await?.servers?.resolvers(LookupIpStrategy::Ipv4Only)?;
-        let name = parse_name(host)?;
-        let query = resolvers.query(|resolver| resolver.srv_lookup(name.clone()));
-        let records = match timeout(self.settings.timeout, query).await {
-            Ok(records) => records.map_err(|error| describe(&error))?,
-            Err(_) => return Err(self.no_answer()),
+        let search = self.search(&self.sources().await?.servers?)?;
+        let mut results = search.records(&parse_name(host)?, Wanted::Services);
+        let Ok(Some(result)) = timeout(self.settings.timeout, results.next()).await else {
+            return Err(self.no_answer());
         };
         let mut priorities: BTreeMap<u16, Vec<Target>> = BTreeMap::new();
-        for record in records.answers() {
-            let RData::SRV(service) = &record.data else { continue };
+        for record in result.map_err(|error| describe(&error))? {
+            let RData::SRV(service) = record else { continue };
             // The target "." means that the service is not offered.
             if !service.target.is_root() {
                 let host = service.target.to_utf8();
@@ -110,12 +106,8 @@ impl Lookup {
         if unknown.is_empty() {
             return Ok(answers.found);
         }
-        let resolvers = servers.and_then(|servers| {
-            let v4 = servers.resolvers(LookupIpStrategy::Ipv4Only)?;
-            Ok([v4, servers.resolvers(LookupIpStrategy::Ipv6Only)?])
-        });
-        let in_time = match resolvers {
-            Ok(resolvers) => answers.query(&resolvers, &unknown, self.settings.timeout).await,
+        let in_time = match servers.and_then(|servers| self.search(&servers)) {
+            Ok(search) => answers.query(&search, &unknown).await,
             Err(error) => {
                 answers.error = Some(error);
                 true
@@ -126,6 +118,11 @@ impl Lookup {
             _ if !in_time => Err(self.no_answer()),
             Answers { error, .. } => Err(error.unwrap_or_else(|| NO_RECORDS.to_owned())),
         }
+    }
+
+    fn search(&self, servers: &Servers) -> Result<Search, String> {
+        let timeout = self.settings.timeout;
+        Ok(Search { servers: servers.clients()?, list: servers.search_list(), timeout })
     }
 
     fn no_answer(&self) -> String {
@@ -182,38 +179,32 @@ impl Answers {
 
     /// Queries the IPv4 and IPv6 addresses of all targets at the same time, so that a silent server
     /// delays no other answer. Returns whether all queries were answered in time.
-    async fn query(
-        &mut self,
-        by_version: &[Resolvers],
-        targets: &[&Target],
-        limit: Duration,
-    ) -> bool {
-        let mut queries = Vec::new();
+    async fn query(&mut self, search: &Search, targets: &[&Target]) -> bool {
+        let mut lookups = Vec::new();
         for &target in targets {
-            let name = match parse_name(&target.host) {
-                Ok(name) => name,
-                Err(error) => {
-                    self.error = Some(error);
-                    continue;
+            match parse_name(&target.host) {
+                Ok(name) => {
+                    let results = search.records(&name, Wanted::Addresses);
+                    lookups.push(results.map(move |result| (result, target)).boxed());
                 }
-            };
-            for resolvers in by_version {
-                let name = name.clone();
-                let query = resolvers.query(move |resolver| resolver.lookup_ip(name.clone()));
-                queries.push(async move { (query.await, target) });
+                Err(error) => self.error = Some(error),
             }
         }
-        let mut running = stream::iter(queries).buffer_unordered(MAX_QUERIES);
+
+        // Each lookup runs an A and an AAAA query.
+        let mut running = stream::iter(lookups).flatten_unordered(MAX_QUERIES / 2);
         let started = Instant::now();
-        let mut grace = None;
+        let mut max_gap = None;
         loop {
-            if grace.is_none() && !self.found.is_empty() {
-                grace = Some(started.elapsed().max(GRACE));
+            if max_gap.is_none() && !self.found.is_empty() {
+                max_gap = Some(grace(started.elapsed()));
             }
-            let left = limit.saturating_sub(started.elapsed());
-            let wait = grace.map_or(left, |grace| left.min(grace));
+            let left = search.timeout.saturating_sub(started.elapsed());
+            let wait = max_gap.map_or(left, |gap| left.min(gap));
             match timeout(wait, running.next()).await {
-                Ok(Some((Ok(ips), target))) => self.add(ips, target),
+                Ok(Some((Ok(records), target))) => {
+                    self.add(records.iter().filter_map(RData::ip_addr), target);
+                }
                 Ok(Some((Err(error), target))) => self.note(&error, target, targets.len() > 1),
                 Ok(None) => return true,
                 Err(_) => return false,

@@ -1,32 +1,47 @@
-//! Queries name servers in order, like the system resolver.
-//!
-//! A later server is often a public fallback that doesn't know internal names, so it is only
-//! queried if the earlier ones fail or are slow. NXDOMAIN doesn't count as a failure.
+//! The name servers, and what their errors mean.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::future::BoxFuture;
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{
-    LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
-use tokio::time::timeout;
+
+use super::search_list::SearchList;
 
 /// The maximum number of queries that run at the same time. A name may have a thousand SRV records.
 pub(super) const MAX_QUERIES: usize = 64;
 pub(super) const NO_RECORDS: &str = "the name does not exist, or has no records of this type";
 
-/// Name servers and the options of queries.
+pub(super) trait NameServer: Send + Sync {
+    /// Returns at least one record of this type for an absolute name.
+    fn query(&self, name: Name, kind: RecordType) -> BoxFuture<'_, Result<Vec<RData>, NetError>>;
+}
+
+impl NameServer for TokioResolver {
+    fn query(&self, name: Name, kind: RecordType) -> BoxFuture<'_, Result<Vec<RData>, NetError>> {
+        Box::pin(async move {
+            let lookup = self.lookup(name, kind).await?;
+            // The response also contains the aliases that led to the records.
+            let records = lookup.answers().iter().filter(|record| record.record_type() == kind);
+            let records: Vec<_> = records.map(|record| record.data.clone()).collect();
+            if records.is_empty() {
+                return Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::NoError)));
+            }
+            Ok(records)
+        })
+    }
+}
+
+/// The name servers' addresses, the search list and the query options.
 pub(super) struct Servers {
     config: ResolverConfig,
     options: ResolverOpts,
-    /// The time limit of a lookup.
-    timeout: Duration,
 }
 
 impl Servers {
@@ -49,26 +64,26 @@ impl Servers {
         // limit of the lookup.
         options.timeout = (timeout / 4).max(Duration::from_millis(1));
         options.attempts = 2;
-        Ok(Self { config, options, timeout })
+        Ok(Self { config, options })
     }
 
-    pub(super) fn resolvers(&self, strategy: LookupIpStrategy) -> Result<Resolvers, String> {
-        let build = |server: &NameServerConfig| {
-            let domain = self.config.domain().cloned();
-            let search = self.config.search().to_vec();
-            let config = ResolverConfig::from_parts(domain, search, vec![server.clone()]);
-            let mut builder =
-                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-            *builder.options_mut() = self.options.clone();
-            builder.options_mut().ip_strategy = strategy;
-            builder.build().map_err(|error| format!("could not create the resolver: {error}"))
-        };
-        let each: Vec<_> =
-            self.config.name_servers().iter().map(build).collect::<Result<_, _>>()?;
-        // A dead server delays each lookup by this time: 1 s with two servers and the default time
-        // limit.
-        let max_silence = self.timeout / 5 / u32::try_from(each.len().max(2)).unwrap_or(2);
-        Ok(Resolvers { each, max_silence })
+    pub(super) fn search_list(&self) -> SearchList {
+        SearchList::new(&self.config, self.options.ndots)
+    }
+
+    /// Returns a separate client for each server, because hickory would pick the order itself.
+    pub(super) fn clients(&self) -> Result<Vec<Box<dyn NameServer>>, String> {
+        let mut clients: Vec<Box<dyn NameServer>> = Vec::new();
+        for server in self.config.name_servers() {
+            let config = ResolverConfig::from_parts(None, Vec::new(), vec![server.clone()]);
+            let client =
+                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
+                    .with_options(self.options.clone())
+                    .build()
+                    .map_err(|error| format!("could not create the resolver: {error}"))?;
+            clients.push(Box::new(client));
+        }
+        Ok(clients)
     }
 }
 
@@ -80,45 +95,8 @@ fn name_server(addr: SocketAddr) -> NameServerConfig {
     server
 }
 
-/// One resolver for each name server.
-pub(super) struct Resolvers {
-    each: Vec<TokioResolver>,
-    /// The time without an answer after which the next server gets the query too.
-    max_silence: Duration,
-}
-
-impl Resolvers {
-    /// Returns the first answer with records, or the most important error.
-    pub(super) async fn query<'a, T, F>(
-        &'a self,
-        query: impl Fn(&'a TokioResolver) -> F,
-    ) -> Result<T, NetError>
-    where
-        F: Future<Output = Result<T, NetError>>,
-    {
-        let mut waiting = self.each.iter();
-        let mut running = FuturesUnordered::new();
-        let mut failure = None;
-        let mut denial = None;
-        loop {
-            // After a denial, only a slower server that comes earlier in the order can still know
-            // the name.
-            if denial.is_none() {
-                running.extend(waiting.next().map(&query));
-            }
-            match timeout(self.max_silence, running.next()).await {
-                Ok(Some(Ok(records))) => return Ok(records),
-                Ok(Some(Err(error))) if is_unknown(&error) => denial = Some(error),
-                Ok(Some(Err(error))) => failure = failure.or(Some(error)),
-                Ok(None) => return Err(failure.or(denial).unwrap_or(NetError::NoConnections)),
-                Err(_) => {}
-            }
-        }
-    }
-}
-
 /// Returns the response code if a name server has answered without records.
-fn response_code(error: &NetError) -> Option<ResponseCode> {
+pub(super) fn response_code(error: &NetError) -> Option<ResponseCode> {
     match error {
         NetError::Dns(DnsError::NoRecordsFound(answer)) => Some(answer.response_code),
         NetError::Dns(DnsError::ResponseCode(code)) => Some(*code),

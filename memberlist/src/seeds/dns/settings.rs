@@ -16,11 +16,18 @@ use std::time::Duration;
 ///    example through mDNS or a VPN.
 ///
 /// Both files are reread for each lookup, so changes apply immediately. Setting
-/// [`servers`](Self::servers) overrides the servers in step 2 and skips step 3.
+/// [`servers`](Self::servers) overrides the servers in step 2, disables the search list and skips
+/// step 3.
+///
+/// Step 2 applies `search`, `domain` and `ndots` as glibc does, and uses the first name that has
+/// records. If a suffix times out or is refused, the remaining suffixes are skipped, but the name is
+/// still tried as given. A name with a final dot gets no suffix. On Windows, the primary DNS suffix
+/// comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect step 3.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
-/// first answer took if that is longer.
+/// first answer took if that is longer. It waits just as long for a missing IPv6 response before it
+/// tries the next suffix.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

@@ -1,0 +1,172 @@
+use std::sync::{Arc, Mutex};
+
+use hickory_resolver::config::ResolverConfig;
+use hickory_resolver::net::DnsError;
+use hickory_resolver::proto::rr::rdata::TXT;
+use tokio::time::sleep;
+
+use super::*;
+
+/// A server that follows rules such as `seeds.x/A=found@200`: the name and optionally the record
+/// type, the response, and optionally its delay in milliseconds. The first match applies, `*`
+/// matches any name, and names without a rule don't exist.
+struct Scripted {
+    number: usize,
+    rules: &'static str,
+    asked: Arc<Mutex<Vec<String>>>,
+}
+
+impl NameServer for Scripted {
+    fn query(&self, name: Name, kind: RecordType) -> BoxFuture<'_, Result<Vec<RData>, NetError>> {
+        assert!(name.is_fqdn());
+        let name = name.to_utf8().trim_end_matches('.').to_owned();
+        let keys = [format!("{name}/{kind}"), format!("*/{kind}"), name.clone(), "*".to_owned()];
+        let mut rules = self.rules.split_whitespace().filter_map(|rule| rule.split_once('='));
+        let rule = rules.find(|(key, _)| keys.iter().any(|it| it == key));
+        let response = rule.map_or("nxdomain", |(_, response)| response);
+        let (response, delay) = response.split_once('@').unwrap_or((response, "0"));
+
+        let label = format!("{}:{name}/{kind}", self.number);
+        self.asked.lock().unwrap().push(label.clone());
+        Box::pin(async move {
+            sleep(Duration::from_millis(delay.parse().unwrap())).await;
+            let code = match response {
+                "found" => {
+                    return Ok(vec![RData::TXT(
+                        TXT::try_new([label.into_bytes()].into_iter()).unwrap(),
+                    )]);
+                }
+                "silent" => return std::future::pending().await,
+                "nxdomain" => ResponseCode::NXDomain,
+                "nodata" => ResponseCode::NoError,
+                "servfail" => ResponseCode::ServFail,
+                "refused" => ResponseCode::Refused,
+                other => panic!("unknown response {other}"),
+            };
+            Err(NetError::Dns(DnsError::ResponseCode(code)))
+        })
+    }
+}
+
+struct Outcome {
+    /// The server, name and type of each result, as in `0:seeds.x/A`.
+    found: String,
+    error: Option<NetError>,
+    /// The time until the first result.
+    millis: u128,
+    asked: Vec<String>,
+}
+
+/// Looks up a name with `search x y z` and the default timeout.
+async fn look_up(name: &str, wanted: Wanted, servers: &[&'static str]) -> Outcome {
+    let parse = |text: &str| Name::from_str_relaxed(text).unwrap();
+    let config = ResolverConfig::from_parts(None, ["x", "y", "z"].map(parse).into(), Vec::new());
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let scripted = |(number, &rules)| -> Box<dyn NameServer> {
+        Box::new(Scripted { number, rules, asked: Arc::clone(&asked) })
+    };
+    let search = Search {
+        servers: servers.iter().enumerate().map(scripted).collect(),
+        list: SearchList::new(&config, 1),
+        timeout: Duration::from_secs(10),
+    };
+
+    let started = Instant::now();
+    let mut results = search.records(&parse(name), wanted);
+    let first = results.next().await.unwrap();
+    let millis = started.elapsed().as_millis();
+    let error = first.clone().err();
+    let all = [first].into_iter().chain(results.collect::<Vec<_>>().await);
+    let found: Vec<_> = all.flatten().flatten().map(|record| record.to_string()).collect();
+    let asked = asked.lock().unwrap().clone();
+    Outcome { found: found.join(" "), error, millis, asked }
+}
+
+/// Checks what `seeds` resolves to and when, for both addresses and services.
+async fn check(servers: &[&'static str], source: &str, millis: u128) {
+    let service = look_up("seeds", Wanted::Services, servers).await;
+    assert_eq!((service.found, service.millis), (format!("{source}/SRV"), millis), "{servers:?}");
+
+    let host = look_up("seeds", Wanted::Addresses, servers).await;
+    assert!(host.found.starts_with(&format!("{source}/A")), "{servers:?}: {}", host.found);
+    assert_eq!(host.millis, millis, "{servers:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_name_with_records_wins() {
+    check(&["seeds.y=found@10 *=nxdomain@10"], "0:seeds.y", 20).await;
+    check(&["seeds.x=nodata *=found"], "0:seeds.y", 0).await;
+    check(&["seeds=found@10 *=nxdomain@10"], "0:seeds", 40).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_ip_versions_come_from_the_same_name() {
+    for (rules, expected) in [
+        ("seeds.x/A=found@100 seeds.y/AAAA=found", "0:seeds.x/A"),
+        ("seeds.x/AAAA=found@100 seeds.y/A=found", "0:seeds.x/AAAA"),
+        ("seeds.x/A=found@5000 seeds.y=found", "0:seeds.x/A"),
+        ("seeds.x/AAAA=found@1500 seeds.x/A=nodata@800 seeds.y=found", "0:seeds.x/AAAA"),
+        ("seeds.x/A=found seeds.x/AAAA=found@100", "0:seeds.x/A 0:seeds.x/AAAA"),
+    ] {
+        assert_eq!(look_up("seeds", Wanted::Addresses, &[rules]).await.found, expected, "{rules}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn servfail_tries_the_next_server_and_then_the_next_suffix() {
+    check(&["seeds.x=servfail seeds.y=found", "seeds.x=found"], "1:seeds.x", 0).await;
+    check(&["seeds.x=servfail seeds.y=found", "*=servfail"], "0:seeds.y", 0).await;
+    check(&["seeds.x=servfail seeds.y=found", "*=refused"], "0:seeds.y", 0).await;
+    check(&["*=refused", "seeds.y=found"], "1:seeds.y", 0).await;
+
+    let outcome = look_up("seeds", Wanted::Services, &["seeds.x=servfail"]).await;
+    assert_eq!(response_code(&outcome.error.unwrap()), Some(ResponseCode::ServFail));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denial_is_not_repeated_to_the_next_server() {
+    let outcome = look_up("seeds", Wanted::Addresses, &["", "*=found"]).await;
+    assert!(is_unknown(&outcome.error.unwrap()));
+    assert!(outcome.asked.iter().all(|query| query.starts_with("0:")), "{:?}", outcome.asked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_or_refusal_skips_to_the_name_as_given() {
+    const SILENT: &str = "seeds.x=silent *=found";
+    check(&[SILENT], "0:seeds", 7500).await;
+    check(&[SILENT, "*=silent"], "0:seeds", 7500).await;
+    check(&[SILENT, SILENT], "1:seeds", 4750).await;
+    check(&["seeds.x=refused *=found"], "0:seeds", 0).await;
+
+    let outcome = look_up("seeds", Wanted::Addresses, &["seeds.x/A=silent seeds.y=found"]).await;
+    assert!(matches!(outcome.error, Some(NetError::Timeout)), "{}", outcome.found);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_of_the_name_as_given_does_not_skip_the_suffixes() {
+    for rules in ["a.b=silent *=found", "a.b=refused *=found"] {
+        assert_eq!(look_up("a.b", Wanted::Services, &[rules]).await.found, "0:a.b.x/SRV");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_aaaa_query_only_delays_the_next_suffix() {
+    let outcome = look_up("seeds", Wanted::Addresses, &["*/AAAA=silent seeds.y=found"]).await;
+    assert_eq!((outcome.found.as_str(), outcome.millis), ("0:seeds.y/A", 500));
+
+    let outcome = look_up("seeds", Wanted::Addresses, &["seeds.x/AAAA=found@2000"]).await;
+    assert_eq!((outcome.found.as_str(), outcome.millis), ("0:seeds.x/AAAA", 2000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_server_delays_a_lookup_only_once() {
+    check(&["*=silent", "seeds=found"], "1:seeds", 1000).await;
+    check(&["*=silent", "*=silent", "seeds=found"], "2:seeds", 1334).await;
+    check(&["seeds=found *=servfail", "*=silent"], "0:seeds", 1000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fallback_server_cannot_hide_a_name_from_a_slow_one() {
+    check(&["seeds.y=found@1500 *=nxdomain@1500", ""], "0:seeds.y", 3000).await;
+    check(&["seeds.x=silent seeds.y=found", ""], "0:seeds.y", 3750).await;
+}
