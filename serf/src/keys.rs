@@ -1,12 +1,13 @@
 //! Pool-wide key management through queries.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
 use memberlist::security::{Fingerprint, Keyring, SecretKey};
 use memberlist::{Memberlist, Transport};
 
-use crate::wire::{KeyRequest, KeyResponse, Message};
+use crate::wire::{KeyRequest, KeyResponse, Message, redact};
 
 /// A pool-wide key operation.
 #[derive(Clone, Debug)]
@@ -49,7 +50,9 @@ impl KeyCommand {
 }
 
 /// The members' responses to a [`KeyCommand`].
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+///
+/// Its `Debug` output shows fingerprints instead of keys, so it's safe to log.
+#[derive(Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct KeyReport {
     /// The number of members that should answer.
@@ -67,6 +70,23 @@ pub struct KeyReport {
     pub remarks: BTreeMap<String, String>,
     /// With [`KeyCommand::List`]: the keys of each member, the primary first.
     pub(crate) held: BTreeMap<String, Vec<Fingerprint>>,
+}
+
+impl fmt::Debug for KeyReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fingerprints = |keys: &BTreeMap<String, usize>| -> Vec<_> {
+            keys.iter().map(|(key, count)| (redact::base64(key), *count)).collect()
+        };
+        f.debug_struct("KeyReport")
+            .field("members", &self.members)
+            .field("done", &self.done)
+            .field("failures", &self.failures)
+            .field("keys", &fingerprints(&self.keys))
+            .field("primary_keys", &fingerprints(&self.primary_keys))
+            .field("remarks", &self.remarks)
+            .field("held", &self.held)
+            .finish()
+    }
 }
 
 impl KeyReport {
@@ -87,7 +107,7 @@ impl KeyReport {
         self.done += 1;
         // Older Serf agents name no primary key, but list it first.
         let keys = [&response.primary].into_iter().chain(&response.keys);
-        let keys = keys.filter_map(|key| Some(SecretKey::from_base64(key).ok()?.fingerprint()));
+        let keys = keys.filter_map(|key| redact::base64(key));
         self.held.insert(from.clone(), keys.collect());
         if !response.message.is_empty() {
             self.remarks.insert(from, response.message);

@@ -39,7 +39,7 @@ const RETIRED: u8 = 2;
 const MAX_REASON_CHARS: usize = 1000;
 
 /// A request to a member. `K` is a new key: its bytes, or a type of the driver that protects them.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum KeyRequest<K> {
     /// Add a key to the keyring.
     Install(K),
@@ -53,6 +53,19 @@ pub enum KeyRequest<K> {
     Remove(KeyId, Option<u64>),
     /// Change nothing. The answer lists the keys, as every answer does.
     List,
+}
+
+/// Omits the new key, because `K` may be its raw bytes.
+impl<K> std::fmt::Debug for KeyRequest<K> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Install(_) => f.write_str("Install(..)"),
+            Self::Activate(key, revision) => write!(f, "Activate({key:?}, {revision:?})"),
+            Self::Retire(key) => write!(f, "Retire({key:?})"),
+            Self::Remove(key, revision) => write!(f, "Remove({key:?}, {revision:?})"),
+            Self::List => f.write_str("List"),
+        }
+    }
 }
 
 impl<K> KeyRequest<K> {

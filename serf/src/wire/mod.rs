@@ -7,6 +7,7 @@
 #[doc(hidden)]
 pub mod fuzzing;
 pub(crate) mod raw;
+pub(crate) mod redact;
 pub(crate) mod value;
 
 use std::collections::BTreeMap;
@@ -152,17 +153,17 @@ messages! {
     /// A key to install, to use or to remove.
     KeyRequest {
         /// The key. It is empty if a member asks for the list of keys.
-        key: Bytes = "Key",
+        key: Bytes = "Key" => redact::bytes,
     }
 
     /// The result of a request about keys.
     KeyResponse {
         /// The installed keys in base64, if they were requested.
-        keys: Vec<String> = "Keys",
+        keys: Vec<String> = "Keys" => redact::list,
         /// The reason for a failure, or a remark.
         message: String = "Message",
         /// The primary key in base64, if the keys were requested.
-        primary: String = "PrimaryKey",
+        primary: String = "PrimaryKey" => redact::base64,
         /// Whether the request succeeded.
         is_done: bool = "Result",
     }

@@ -129,15 +129,31 @@ pub(crate) fn read<T: Value>(bytes: &[u8]) -> Result<(T, &[u8]), ReadError> {
 }
 
 /// Declares messages. Each has its fields in the order of the wire, which is that of their keys.
+///
+/// For a field that holds secrets, `=> function` converts it to what `Debug` shows instead.
 macro_rules! messages {
     ($(
         $(#[$doc:meta])*
-        $name:ident { $( $(#[$field_doc:meta])* $field:ident: $type:ty = $key:literal, )* }
+        $name:ident {
+            $( $(#[$field_doc:meta])* $field:ident: $type:ty = $key:literal $(=> $redact:path)?, )*
+        }
     )*) => {$(
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Debug, Default)]
+        #[derive(Clone, PartialEq, Default)]
         pub struct $name {
             $( $(#[$field_doc])* pub $field: $type, )*
+        }
+
+        impl std::fmt::Debug for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                let mut fields = f.debug_struct(stringify!($name));
+                $(
+                    let shown = &self.$field;
+                    $( let shown = &$redact(shown); )?
+                    fields.field(stringify!($field), shown);
+                )*
+                fields.finish()
+            }
         }
 
         impl $crate::wire::value::Value for $name {

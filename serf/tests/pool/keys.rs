@@ -7,6 +7,7 @@ use std::time::Duration;
 use memberlist::Encryption;
 use memberlist::memory::LinkConfig;
 use memberlist::security::{Keyring, SecretKey};
+use memberlist_serf::wire::{KeyRequest, KeyResponse, Message};
 use memberlist_serf::{KeyCommand, KeysError};
 
 use crate::net::Net;
@@ -45,6 +46,32 @@ async fn each_change_reaches_all_keyring_files_with_the_primary_key_first() {
     }
     let report = second.keys(&KeyCommand::List).await.unwrap();
     assert_eq!(report.keys, BTreeMap::from([(base64(2), 2)]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn debug_output_shows_fingerprints_instead_of_keys() {
+    let encryption = || Some(Encryption::new(Keyring::new(key(7))));
+    let [first, _second] =
+        Net::new().pool_with(|config| config.memberlist.encryption = encryption()).await;
+    let report = first.keys(&KeyCommand::List).await.unwrap();
+    let request = KeyRequest { key: key(7).expose_bytes().to_vec().into() };
+    let response =
+        KeyResponse { keys: vec![base64(7)], primary: base64(7), ..KeyResponse::default() };
+
+    for text in [
+        format!("{report:?}"),
+        format!("{:#?}", KeysError::Incomplete(Box::new(report))),
+        format!("{:?}", KeyCommand::Install(key(7))),
+        format!("{:?}", Message::KeyRequest(request)),
+        format!("{:?}", Message::KeyResponse(response)),
+    ] {
+        assert!(text.contains(&key(7).fingerprint().to_string()), "{text}");
+        assert!(!text.contains(&base64(7)[..8]) && !text.contains("x07"), "{text}");
+    }
+
+    // A damaged key may still reveal most of a real one.
+    let damaged = KeyResponse { primary: base64(7)[..41].to_owned(), ..KeyResponse::default() };
+    assert!(!format!("{damaged:?}").contains(&base64(7)[..8]), "{damaged:?}");
 }
 
 #[tokio::test(start_paused = true)]

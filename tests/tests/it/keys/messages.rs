@@ -68,6 +68,11 @@ fn an_accepted_request_has_only_one_encoding() {
 }
 
 #[test]
+fn debug_output_of_a_request_omits_the_key() {
+    assert_eq!(format!("{:?}", KeyRequest::Install([7_u8; 16].as_slice())), "Install(..)");
+}
+
+#[test]
 fn accepted_answers_survive_a_round_trip() {
     let (asking, answering) = sides();
     for result in [KeyResult::Done(vec![KEY]), KeyResult::NotSaved("disk full".to_owned())] {
