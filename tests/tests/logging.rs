@@ -1,5 +1,6 @@
 //! The log of nodes. A quiet cluster writes nothing above `debug`, and peers cannot flood the log.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,11 +11,13 @@ use memberlist::{Builder, Bytes, Config, Delegate, Encryption, NodeState};
 use memberlist_tests::cluster::{addr, builder, until_state};
 use memberlist_tests::keys::{key, keyring};
 use memberlist_tests::wait::until_pinged;
-use memberlist_tests::{Cluster, Setup, TestNode, agree};
+use memberlist_tests::{Cluster, Setup, TestNode, agree, quick};
 use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
-use tracing::{Event, Level, Subscriber};
+use tracing::span::{Attributes, Id};
+use tracing::{Event, Instrument, Level, Subscriber, info_span};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 
@@ -92,6 +95,65 @@ async fn log_lines_have_the_span_of_their_node_with_every_filter() {
         }
     }
 }
+
+/// Tracks the open spans by name, and which spans follow from which.
+#[derive(Clone, Default)]
+struct Spans {
+    open: Arc<Mutex<BTreeMap<u64, &'static str>>>,
+    follows: Arc<Mutex<BTreeSet<(&'static str, &'static str)>>>,
+}
+
+impl<S: Subscriber> Layer<S> for Spans {
+    fn on_new_span(&self, span: &Attributes<'_>, id: &Id, _: Context<'_, S>) {
+        self.open.lock().unwrap().insert(id.into_u64(), span.metadata().name());
+    }
+
+    fn on_follows_from(&self, id: &Id, cause: &Id, _: Context<'_, S>) {
+        let open = self.open.lock().unwrap();
+        self.follows.lock().unwrap().insert((open[&id.into_u64()], open[&cause.into_u64()]));
+    }
+
+    fn on_close(&self, id: Id, _: Context<'_, S>) {
+        self.open.lock().unwrap().remove(&id.into_u64());
+    }
+}
+
+/// An exporter only sends a span once it has closed.
+#[tokio::test]
+async fn a_running_node_keeps_no_span_of_its_caller_open() {
+    let setups = [Setup::Net, Setup::Tcp, Setup::QuicWithKeys];
+    for (setup, library_level) in
+        setups.into_iter().flat_map(|it| [(it, LevelFilter::INFO), (it, LevelFilter::OFF)])
+    {
+        let spans = Spans::default();
+        let filter = Targets::new().with_default(library_level).with_target("app", Level::INFO);
+        let subscriber = tracing_subscriber::registry().with(spans.clone()).with(filter);
+        let _guard = tracing::subscriber::set_default(subscriber);
+
+        let cluster = Cluster::new(setup);
+        let seed = cluster.node("seed").await;
+        let starting = async { cluster.start(Builder::new(quick("a")).delegate(Idle)).await };
+        let starting = starting.instrument(info_span!(target: "app", "app_start"));
+        let node = starting.instrument(info_span!(target: "app", "app_main")).await;
+        node.join(seed.addr()).instrument(info_span!(target: "app", "app_join")).await.unwrap();
+        let sending = node.send_reliable("seed", "hello");
+        sending.instrument(info_span!(target: "app", "app_send")).await.unwrap();
+        info_span!(target: "app", "app_seeds").in_scope(|| node.set_seeds(seed.addr())).unwrap();
+
+        let open: Vec<_> = spans.open.lock().unwrap().values().copied().collect();
+        assert!(!open.iter().any(|name| name.starts_with("app_")), "{setup:?}: {open:?}");
+        if library_level == LevelFilter::INFO {
+            let follows = spans.follows.lock().unwrap();
+            assert!(follows.contains(&("memberlist", "app_start")), "{follows:?}");
+            assert!(follows.contains(&("memberlist", "app_seeds")), "{follows:?}");
+        }
+    }
+}
+
+/// Makes the node start the tasks that notify a delegate.
+struct Idle;
+
+impl Delegate for Idle {}
 
 async fn lan_cluster(cluster: &Cluster, n: usize) -> Vec<TestNode> {
     let mut nodes = Vec::new();

@@ -18,12 +18,24 @@ use std::time::{Duration, Instant};
 use memberlist_protocol::wire::PacketError;
 use memberlist_protocol::{AddressFault, DropReason, Member, Node, NodeId, Peer, Rejection, Shown};
 use memberlist_transport::{RateLimit, RecvError, SendError};
+use tracing::{Span, error_span};
 
 use self::macros::{debug, info, warn};
 
 /// Lines about joins and leaves within one interval. A cluster of a thousand nodes may join at
 /// once.
 const MEMBER_LINES: u64 = 1000;
+
+/// Creates the span for a node's background tasks.
+///
+/// It's a root that only follows from the caller's span, because a child would keep that span open,
+/// and thus unexported, while the node runs. It has the level `error`, so that no level filter
+/// removes the node's name from its log lines.
+pub(crate) fn node_span(own: &NodeId) -> Span {
+    let span = error_span!(parent: None, "memberlist", %own);
+    span.follows_from(Span::current());
+    span
+}
 
 /// The log lines of a node, with a rate limit for each kind.
 #[derive(Debug, Default)]

@@ -27,7 +27,7 @@ use memberlist_transport_net::NetTransport;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
-use tracing::{Instrument, error_span};
+use tracing::{Instrument, Span};
 
 use self::check::{Checked, check};
 use crate::command::Commands;
@@ -48,6 +48,7 @@ use crate::handle::{Inner, Memberlist};
 use crate::keys::{Seeds, join_key_ids, with_keyring_of_own_cluster};
 use crate::layers::Layers;
 use crate::log::macros::error;
+use crate::log::node_span;
 use crate::seeds::address::split_lists;
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
@@ -181,9 +182,7 @@ impl Builder {
         let machine = new_machine(&config, &checked, &delegate, &*transport, &mut rng)?;
         let Checked { id, layers, .. } = checked;
 
-        // The span has the level `error`, so that no filter removes the node's name from its log
-        // lines.
-        let span = error_span!("memberlist", own = %id);
+        let span = node_span(&id);
         transport.set_metrics_labels(&config.transport_labels());
         let (alive, receiver) = mpsc::channel(COMMAND_CAPACITY);
 
@@ -200,8 +199,7 @@ impl Builder {
         let shared = Arc::new(Shared { handler, ..shared });
         shared.keys.share_with(&*transport);
 
-        let inbox =
-            span.in_scope(|| start_notifying(messages, delegate, observed, &shared, &config));
+        let inbox = start_notifying(messages, delegate, observed, &shared, &config, &span);
 
         let (started, seeds) = oneshot::channel();
         let server = Server::new(Arc::clone(&shared), inbox.clone(), config.max_inbound_streams);
@@ -295,17 +293,19 @@ fn start_notifying(
     is_observed: bool,
     shared: &Arc<Shared>,
     config: &Config,
+    span: &Span,
 ) -> Inbox {
     let inbox = messages.unwrap_or_else(|| {
         let (sender, receiver) = mpsc::channel(queue_capacity(config));
         let observer = if is_observed { Some(Arc::clone(&delegate)) } else { None };
         let notifying = notify_messages(Messages(receiver), observer);
-        tokio::spawn(notifying.boxed().in_current_span());
+        tokio::spawn(notifying.boxed().instrument(span.clone()));
         sender
     });
     if is_observed {
         let notices = shared.hub.subscribe(notice_capacity(config));
-        tokio::spawn(notify_rest(notices, delegate, Arc::clone(shared)).boxed().in_current_span());
+        let notifying = notify_rest(notices, delegate, Arc::clone(shared));
+        tokio::spawn(notifying.boxed().instrument(span.clone()));
     }
     inbox
 }

@@ -25,7 +25,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tracing::{Instrument, error_span};
+use tracing::Instrument;
 
 use crate::error::{JoinError, SeedError, SeedResult};
 use crate::events::hub::Hub;
@@ -35,6 +35,7 @@ use crate::handle::join::tasks::SeedTasks;
 use crate::handle::join::{Seed, failure, read_seed};
 use crate::keys::Seeds;
 use crate::log::macros::{debug, info, warn};
+use crate::log::node_span;
 use crate::seeds::resolve::Resolver;
 
 /// The initial backoff, which doubles with each attempt.
@@ -319,7 +320,7 @@ impl Inner {
             return;
         }
 
-        let span = error_span!("memberlist", own = %self.shared.context.own);
+        let span = node_span(&self.shared.context.own);
         if !self.config.seed_check_interval.is_zero() {
             let schedule = SeedSchedule::new(self.config.seed_check_interval, rng.random());
             let task = check_periodically(Arc::downgrade(self), seeds.clone(), schedule);
