@@ -36,6 +36,14 @@
 //! - A changed type can give a wrong value without an error: `8080_u16` decodes as `4040_i32`.
 //! - Types with `#[serde(tag)]`, `untagged` or `flatten` never decode.
 //! - A new variant at the end of an enum is safe. Older nodes get a [`DecodeError`] for it.
+//!
+//! This format also has two limits that [`msgpack`] doesn't:
+//!
+//! - Decoding counts each number at its full width towards [`MAX_VALUE_BYTES`], so a value can
+//!   encode but fail to decode. For example, 2.7 million small `u64` values encode to 2.7 MB, but
+//!   count as 21.6 MB.
+//! - Decoding doesn't limit the nesting depth. With a recursive type, 20 kB from a peer can overflow
+//!   the stack, which **aborts the process**. [`msgpack`] returns an error for such input.
 
 pub mod msgpack;
 
