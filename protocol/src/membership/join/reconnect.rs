@@ -166,7 +166,7 @@ impl Membership {
         match listed_as {
             // The member has already reaped this node.
             Some(None) => self.refute(incarnation, NodeState::Dead, member.name.as_deref(), now),
-            // The merge refutes this.
+            // The merge refutes this, unless the incarnation is outdated anyway.
             Some(Some(NodeState::Suspect | NodeState::Dead | NodeState::Left)) => {}
             // Other members on that side may still have declared this node dead.
             Some(Some(NodeState::Alive)) | None => {

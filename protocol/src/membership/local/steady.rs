@@ -14,7 +14,6 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::config::Config;
 use crate::membership::Membership;
 use crate::membership::probe::isolation::SMALL_CLUSTER;
 use crate::membership::table::members::Record;
@@ -71,12 +70,11 @@ struct Reunion {
 
 impl Reunion {
     /// Returns this node's side, if it had one. `reached` and `missing` are the current numbers of
-    /// members.
-    fn side(&self, reached: usize, missing: usize, config: &Config) -> Option<Side> {
-        // A single member is isolated at first, so it causes no refutations until that time is
-        // over.
+    /// members, and `isolation` is how long a member that is cut off alone suspects nobody.
+    fn side(&self, reached: usize, missing: usize, isolation: Duration) -> Option<Side> {
+        // A member that was still isolated can't have caused this node's refutations.
         let missed_for = self.last_return - self.missing_since + ONE_INCIDENT;
-        if self.members == 1 && missed_for < config.isolation_timeout {
+        if self.members == 1 && missed_for < isolation {
             return None;
         }
         let own_side = reached.saturating_sub(self.members);
@@ -232,7 +230,11 @@ impl Membership {
             // The members that this node had not suspected yet were not on its side either.
             Some(Side::Minority)
         } else {
-            reunion.side(self.members.live() - missing, missing, &self.config)
+            // Isolation is measured from the last ack in a packet, so there is none where UDP is blocked.
+            let has_packets = !self.receives_no_packets(now);
+            let isolation =
+                if has_packets { self.config.isolation_timeout } else { Duration::ZERO };
+            reunion.side(self.members.live() - missing, missing, isolation)
         };
 
         // A node that was cut off alone receives the suspicions of others together with its own.

@@ -116,7 +116,11 @@ impl Flapping {
             assert!(nodes.iter().all(|node| node.alive_members().len() == nodes.len()), "{case}");
             assert_ne!(log.count(|event| matches!(event, Event::Refuted { .. })), 0, "{case}");
         }
-        assert!(!others[0].member(flapping.name()).unwrap().is_steady(), "seed {seed}, {self:?}");
+        let unsteady = others[0].members().into_iter().filter(|member| !member.is_steady());
+        let unsteady: Vec<_> = unsteady.map(|member| member.name().to_owned()).collect();
+        assert!(unsteady.iter().any(|name| name == flapping.name()), "seed {seed}, {self:?}");
+        // Of two members, neither can tell whose link is bad.
+        assert!(self.members == 2 || unsteady.len() == 1, "{unsteady:?}, seed {seed}, {self:?}");
     }
 }
 
@@ -126,6 +130,13 @@ async fn a_returning_member_learns_of_its_death_from_a_merged_state() {
         let case = Flapping { members: 3, is_lan: false, has_udp: true, cut_seconds: 60 };
         case.is_reported_and_marked(seed).await;
     }
+}
+
+/// The member suspects the others meanwhile, and they have to refute that.
+#[tokio::test(start_paused = true)]
+async fn a_flapping_member_without_udp_leaves_the_others_steady() {
+    let case = Flapping { members: 5, is_lan: true, has_udp: false, cut_seconds: 35 };
+    case.is_reported_and_marked(0).await;
 }
 
 /// The longer cut outlasts both the isolation and the others' records of the dead member.
