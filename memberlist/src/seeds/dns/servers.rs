@@ -60,9 +60,9 @@ impl Servers {
         options.use_hosts_file = ResolveHosts::Never;
         options.try_tcp_on_error = true;
         options.edns0 = true;
-        // With two attempts, the resolver sends up to three queries. They must fit into the time
-        // limit of the lookup.
-        options.timeout = (timeout / 4).max(Duration::from_millis(1));
+        // hickory ignores a response after this time, and glibc's default is 5 s too. The search
+        // limits the total time for a server.
+        options.timeout = (timeout / 2).max(Duration::from_millis(1));
         options.attempts = 2;
         Ok(Self { config, options })
     }

@@ -307,6 +307,17 @@ async fn delayed_server(
     delayed_server
 }
 
+/// glibc waits 5 s too. A timeout would skip the rest of the search list.
+#[tokio::test(start_paused = true)]
+async fn a_response_after_three_seconds_is_no_timeout() {
+    pace_paused_clock();
+    let server = NameServer::start().await;
+    let slow = delayed_server(&server, Duration::from_secs(3), |_, _| false).await;
+    let node = node_using("node", &slow, |_| {}).await;
+    let error = seed_error(node.join(["_memberlist._udp.example"]).await);
+    assert!(error.contains("does not exist"), "{error}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_during_a_lookup_does_not_join() {
     pace_paused_clock();

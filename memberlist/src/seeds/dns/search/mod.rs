@@ -11,7 +11,8 @@
 //!   records wins. The original search keeps running, because the server may just be slow, and the
 //!   next one is often a public fallback that doesn't know internal names.
 //! - Some networks drop AAAA queries, so once the A query has failed, the AAAA query only gets a
-//!   [grace period](grace) before we move on. A later response still counts if nothing else does.
+//!   [grace period](grace) before we move on, and none after NXDOMAIN. A later response still
+//!   counts if nothing else does.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -240,10 +241,14 @@ async fn either_version<'a>(
             Ok(records) => return Ok(Found { records, pending: None }),
             Err(v4_miss) => (v4_miss, v6_miss),
         },
-        // After a timeout, the time that the query took says nothing about the round trip.
         Either::Left((Err(v4_miss), mut v6)) => {
-            let took = if is_unknown(&v4_miss.error) { started.elapsed() } else { Duration::ZERO };
-            match timeout(grace(took), &mut v6).await {
+            let wait = match response_code(&v4_miss.error) {
+                // The name has no records of any type.
+                Some(ResponseCode::NXDomain) => Duration::ZERO,
+                Some(_) => grace(started.elapsed()),
+                None => MIN_GRACE,
+            };
+            match timeout(wait, &mut v6).await {
                 Ok(Ok(records)) => return Ok(Found { records, pending: None }),
                 Ok(Err(v6_miss)) => (v4_miss, v6_miss),
                 Err(_) => {

@@ -103,7 +103,7 @@ async fn the_first_name_with_records_wins() {
 async fn both_ip_versions_come_from_the_same_name() {
     for (rules, expected) in [
         ("seeds.x/A=found@100 seeds.y/AAAA=found", "0:seeds.x/A"),
-        ("seeds.x/AAAA=found@100 seeds.y/A=found", "0:seeds.x/AAAA"),
+        ("seeds.x/AAAA=found@100 seeds.x/A=nodata seeds.y/A=found", "0:seeds.x/AAAA"),
         ("seeds.x/A=found@5000 seeds.y=found", "0:seeds.x/A"),
         ("seeds.x/AAAA=found@1500 seeds.x/A=nodata@800 seeds.y=found", "0:seeds.x/AAAA"),
         ("seeds.x/A=found seeds.x/AAAA=found@100", "0:seeds.x/A 0:seeds.x/AAAA"),
@@ -151,11 +151,14 @@ async fn a_failure_of_the_name_as_given_does_not_skip_the_suffixes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_aaaa_query_only_delays_the_next_suffix() {
-    let outcome = look_up("seeds", Wanted::Addresses, &["*/AAAA=silent seeds.y=found"]).await;
-    assert_eq!((outcome.found.as_str(), outcome.millis), ("0:seeds.y/A", 500));
-
-    let outcome = look_up("seeds", Wanted::Addresses, &["seeds.x/AAAA=found@2000"]).await;
-    assert_eq!((outcome.found.as_str(), outcome.millis), ("0:seeds.x/AAAA", 2000));
+    for (rules, found, millis) in [
+        ("*/AAAA=silent seeds=found", "0:seeds/A", 0),
+        ("*/AAAA=silent seeds.x=nodata seeds.y=found", "0:seeds.y/A", 500),
+        ("seeds.x/AAAA=found@2000", "0:seeds.x/AAAA", 2000),
+    ] {
+        let outcome = look_up("seeds", Wanted::Addresses, &[rules]).await;
+        assert_eq!((outcome.found.as_str(), outcome.millis), (found, millis), "{rules}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
