@@ -98,8 +98,8 @@ messages! {
         time: u64 = "LTime",
         /// The name.
         name: String = "Name",
-        /// The payload.
-        payload: Bytes = "Payload",
+        /// The payload. `Debug` omits it, because it can be a [`KeyRequest`].
+        payload: Bytes = "Payload" => redact::payload,
         /// The port for answers.
         port: u16 = "Port",
         /// The number of members through which each answer is sent, too.
@@ -120,8 +120,8 @@ messages! {
         id: u32 = "ID",
         /// The time of the query.
         time: u64 = "LTime",
-        /// The answer.
-        payload: Bytes = "Payload",
+        /// The answer. `Debug` omits it, because it can be a [`KeyResponse`].
+        payload: Bytes = "Payload" => redact::payload,
     }
 
     /// The record of a member, as an answer in a name conflict vote.
@@ -222,11 +222,22 @@ pub(crate) fn ip_bytes(ip: IpAddr) -> Bytes {
 macro_rules! kinds {
     ($( $(#[$doc:meta])* $kind:ident = $number:literal, )*) => {
         /// A message of Serf's protocol.
-        #[derive(Clone, PartialEq, Debug)]
+        #[derive(Clone, PartialEq)]
         pub enum Message {
             $( $(#[$doc])* $kind($kind), )*
             /// A message for another member, which the receiver passes on.
             Relay(RelayHeader, Bytes),
+        }
+
+        impl std::fmt::Debug for Message {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                match self {
+                    $( Self::$kind(body) => f.debug_tuple(stringify!($kind)).field(body).finish(), )*
+                    Self::Relay(header, message) => {
+                        f.debug_tuple("Relay").field(header).field(&redact::payload(message)).finish()
+                    }
+                }
+            }
         }
 
         impl Message {

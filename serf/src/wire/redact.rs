@@ -15,3 +15,8 @@ pub(crate) fn base64(key: &str) -> Option<Fingerprint> {
 pub(crate) fn list(keys: &[String]) -> Vec<Option<Fingerprint>> {
     keys.iter().map(|key| base64(key)).collect()
 }
+
+/// Describes an encoded message, which may contain keys.
+pub(crate) fn payload(bytes: &[u8]) -> String {
+    format!("{} bytes", bytes.len())
+}

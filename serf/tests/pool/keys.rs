@@ -7,7 +7,7 @@ use std::time::Duration;
 use memberlist::Encryption;
 use memberlist::memory::LinkConfig;
 use memberlist::security::{Keyring, SecretKey};
-use memberlist_serf::wire::{KeyRequest, KeyResponse, Message};
+use memberlist_serf::wire::{KeyRequest, KeyResponse, Message, Query, QueryResponse, RelayHeader};
 use memberlist_serf::{KeyCommand, KeysError};
 
 use crate::net::Net;
@@ -58,6 +58,14 @@ async fn debug_output_shows_fingerprints_instead_of_keys() {
     let response =
         KeyResponse { keys: vec![base64(7)], primary: base64(7), ..KeyResponse::default() };
 
+    let payload = Message::KeyResponse(response.clone()).encode();
+    for carrier in [
+        Message::Query(Query { payload: payload.clone(), ..Query::default() }),
+        Message::QueryResponse(QueryResponse { payload: payload.clone(), ..Default::default() }),
+        Message::Relay(RelayHeader::default(), payload),
+    ] {
+        assert!(!format!("{carrier:?}").contains(&base64(7)[..8]), "{carrier:?}");
+    }
     for text in [
         format!("{report:?}"),
         format!("{:#?}", KeysError::Incomplete(Box::new(report))),
