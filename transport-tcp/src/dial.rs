@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use memberlist_transport::ip::skip_if_refused;
 use memberlist_transport::pool::LOG_TARGET;
-use memberlist_transport::{Backoff, Destination, OpenError, canonical_addr, descriptors};
+use memberlist_transport::{
+    Backoff, Destination, OpenError, canonical_addr, catch_panic, descriptors,
+};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
@@ -222,7 +224,9 @@ impl Shared {
             let connected = tokio::select! {
                 biased;
                 () = shared.until_closed() => return,
-                connected = connecting => connected,
+                connected = catch_panic("one dial", connecting) => {
+                    connected.unwrap_or_else(|| Err(io::Error::other("the dial panicked").into()))
+                }
             };
 
             match connected {

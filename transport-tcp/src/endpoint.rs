@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use memberlist_transport::{RecvError, Source};
+use memberlist_transport::{RecvError, Source, catch_panic};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::config::TcpConfig;
@@ -124,13 +125,31 @@ impl Endpoint {
         while self.shared.pool().has_unsent() && began.elapsed() < MAX_CLOSE_WAIT {
             sleep(CHECK_INTERVAL).await;
         }
-        self.end();
+        self.shared.end();
+    }
+}
+
+impl Shared {
+    /// Spawns the task that accepts connections. If it panics, the transport closes, which stops
+    /// the node.
+    pub(crate) fn spawn_listener(
+        self: &Arc<Self>,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
+        let shared = Arc::clone(self);
+        let task = Box::pin(task);
+        let supervised = async move {
+            if catch_panic("accepting connections", task).await.is_none() {
+                shared.end();
+            }
+        };
+        self.runtime.spawn(supervised).abort_handle()
     }
 
     fn end(&self) {
-        self.shared.set_closed();
-        self.shared.received.close();
-        for conn in self.shared.pool().in_order() {
+        self.set_closed();
+        self.received.close();
+        for conn in self.pool().in_order() {
             conn.close("shutting down");
         }
     }
@@ -138,6 +157,25 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        self.end();
+        self.shared.end();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use memberlist_transport::Transport;
+
+    use super::*;
+    use crate::TcpTransport;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_of_the_listener_closes_the_transport() {
+        let transport = TcpTransport::bind_addr(([127, 0, 0, 1], 0).into()).unwrap();
+        transport.endpoint.shared.spawn_listener(async { panic!("on purpose") });
+        let receiving = poll_fn(|cx| transport.poll_recv_packet(cx, &mut [0; 100]));
+        let received = tokio::time::timeout(Duration::from_secs(30), receiving).await;
+        assert!(matches!(received, Ok(Err(RecvError::Closed))), "{received:?}");
     }
 }

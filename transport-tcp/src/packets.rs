@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use memberlist_transport::pool::LOG_TARGET;
-use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source, descriptors};
+use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source, catch_panic, descriptors};
 use memberlist_transport_tls::alerts;
 use tracing::debug;
 
@@ -120,7 +120,11 @@ impl Shared {
 
         // This follows the admission, so that a later reload finds the connection in the pool.
         self.check_late_handshake(&conn);
-        let end = conn.run(self.config.idle_timeout, |event| self.handle(&conn, event)).await;
+        let running = conn.run(self.config.idle_timeout, |event| self.handle(&conn, event));
+        let end = catch_panic("one connection", Box::pin(running)).await.unwrap_or_else(|| {
+            conn.close("its task panicked");
+            End::ClosedHere
+        });
 
         {
             let mut pool = self.pool();

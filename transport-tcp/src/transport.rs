@@ -87,9 +87,10 @@ impl TcpTransport {
 
         let shared = &endpoint.shared;
         shared.reloader.log_warnings();
-        let accepting = tokio::spawn(accept_connections(Arc::clone(shared), listener));
-        let expiring = tokio::spawn(Arc::clone(shared).close_expired());
-        let tasks = vec![accepting.abort_handle(), expiring.abort_handle()];
+        let accepting = shared.spawn_listener(accept_connections(Arc::clone(shared), listener));
+        let expiring =
+            shared.reloader.spawn("certificate expiry", Arc::clone(shared).close_expired());
+        let tasks = vec![accepting, expiring];
         Ok(Self { endpoint, local: local.addr, advertised, tasks })
     }
 

@@ -9,13 +9,14 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
-use memberlist_transport::{CertificateStatus, blocking, lock};
+use memberlist_transport::{CertificateStatus, blocking, catch_panic, lock};
 use rustls::pki_types::UnixTime;
 use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -78,6 +79,7 @@ struct Inner {
     /// The versions of the files that were read last. A reader holds the lock.
     loaded: tokio::sync::Mutex<Option<Versions>>,
     state: Mutex<State>,
+    panicked_task: OnceLock<&'static str>,
 }
 
 #[derive(Debug, Default)]
@@ -109,7 +111,26 @@ impl Reloader {
             reloads: Mutex::default(),
             loaded,
             state: Mutex::default(),
+            panicked_task: OnceLock::new(),
         }))
+    }
+
+    /// Spawns a task that looks after the transport's credentials. If it panics, the transport
+    /// keeps running and [`status`](Self::status) reports it.
+    #[doc(hidden)]
+    pub fn spawn(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
+        let reloader = self.clone();
+        let task = Box::pin(task);
+        let supervised = async move {
+            if catch_panic(name, task).await.is_none() {
+                reloader.0.panicked_task.get_or_init(|| name);
+            }
+        };
+        self.0.runtime.spawn(supervised).abort_handle()
     }
 
     fn current(&self) -> Option<TlsConfig> {
@@ -151,7 +172,7 @@ impl Reloader {
         mut report: impl FnMut(Result<Reload, TlsError>) + Send + 'static,
     ) {
         let reloader = self.clone();
-        self.0.runtime.spawn(async move {
+        self.spawn("certificate reloading", async move {
             let mut before = files.at_start.clone();
             let mut waits_for_peers = false;
             while let Some(transport) = reloader.0.transport.upgrade() {
@@ -243,7 +264,10 @@ impl Reloader {
                 self.log_warnings();
             }
             Reload::At(from) => {
-                tokio::spawn(self.clone().replace_at(from, tls, *reloads + 1));
+                self.spawn(
+                    "certificate reloading",
+                    self.clone().replace_at(from, tls, *reloads + 1),
+                );
             }
         }
         *reloads += 1;
@@ -290,13 +314,16 @@ impl Reloader {
         }
     }
 
-    /// Returns the state of the certificates, or `None` without TLS.
+    /// Returns the state of the certificates, or `None` without TLS unless a task has panicked.
     pub fn status(&self) -> Option<CertificateStatus> {
         // Take the lock first, or a concurrent reload could clear the state and we would store the
         // old certificate's result for the new one.
         let mut state = lock(&self.0.state);
-        let tls = self.current()?;
         let mut status = CertificateStatus::default();
+        status.panicked_task = self.0.panicked_task.get().copied();
+        let Some(tls) = self.current() else {
+            return status.panicked_task.is_some().then_some(status);
+        };
         if let Some([own, issuers]) = tls.own.as_ref().map(|own| own.dates) {
             status.expires_at = own.end();
             status.ca_expires_at = issuers.end();

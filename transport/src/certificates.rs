@@ -18,4 +18,6 @@ pub struct CertificateStatus {
     pub reload_error: Option<String>,
     /// Peers whose handshakes recently failed with a certificate error, and why, oldest first.
     pub rejections: Vec<(IpAddr, String)>,
+    /// The task that checks or reloads the transport's credentials, if it has panicked.
+    pub panicked_task: Option<&'static str>,
 }

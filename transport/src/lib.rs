@@ -36,6 +36,7 @@ pub mod memory;
 pub mod metrics;
 mod network_error;
 mod packet_queue;
+mod panics;
 #[doc(hidden)]
 pub mod pool;
 mod rate_limit;
@@ -68,6 +69,8 @@ pub use network_error::concerns_one_peer;
 #[doc(hidden)]
 pub use network_error::{MtuTooSmall, concerns_one_packet, exceeds_mtu, is_send_queue_full};
 pub use packet_queue::{MAX_PACKET_BYTES, PacketQueue, Share};
+#[doc(hidden)]
+pub use panics::catch_panic;
 #[doc(hidden)]
 pub use rate_limit::RateLimit;
 pub use timed_stream::{StreamTimeouts, TimedStream};

@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
@@ -82,7 +83,7 @@ impl PolledStream {
             return Err(kind.into());
         }
 
-        let polled = state.stream.inner().poll_write(&mut self.context(), bytes);
+        let polled = contain(|| state.stream.inner().poll_write(&mut self.context(), bytes));
         state.is_write_blocked = polled.is_pending();
         match polled {
             Poll::Ready(Ok(0)) => Err(self.fail(&mut state, ErrorKind::WriteZero.into())),
@@ -102,7 +103,7 @@ impl PolledStream {
         }
 
         if state.needs_flush {
-            match state.stream.inner().poll_flush(&mut self.context()) {
+            match contain(|| state.stream.inner().poll_flush(&mut self.context())) {
                 Poll::Ready(Ok(())) => state.needs_flush = false,
                 Poll::Ready(Err(error)) => return Err(self.fail(&mut state, error)),
                 Poll::Pending => {}
@@ -140,4 +141,11 @@ impl PolledStream {
         self.waker.wake_by_ref();
         error
     }
+}
+
+/// Turns a panic of the application's stream into an error. Packets are written on the sender's
+/// task, so the panic would otherwise stop the whole node.
+fn contain<T>(poll: impl FnOnce() -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    catch_unwind(AssertUnwindSafe(poll))
+        .unwrap_or_else(|_| Poll::Ready(Err(io::Error::other("the application's stream panicked"))))
 }

@@ -125,3 +125,17 @@ async fn a_directory_is_reloaded_when_its_link_is_replaced() {
     assert_eq!(reports.next().await.unwrap().unwrap(), Reload::Now);
     assert_ne!(secret(), before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_status_reports_a_panic_of_the_watcher() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Cert::root("CA", DAY * 1000);
+    write_node(dir.path(), &ca, 1);
+    let files = TlsFiles::in_dir(dir.path());
+    let (_node, reloader) = Node::start(files.load().unwrap());
+    reloader.watch_with(files, |_| panic!("on purpose"));
+
+    fs::write(dir.path().join("tls.crt"), "broken").unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(reloader.status().unwrap().panicked_task, Some("certificate reloading"));
+}
