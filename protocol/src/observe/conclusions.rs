@@ -59,18 +59,29 @@ impl Membership {
             .filter(|(_, probe)| is_stream_only(probe))
             .map(|(name, _)| name)
             .collect();
-        let without_packets = probed
+        let confirmed = self.indirect_members().filter(|(_, is_relayed)| !is_relayed);
+        let without_packets: SortedSet<&NodeId> = probed
             .into_iter()
+            .filter(|name| self.stream_only_probes(name) >= self.conclusive_probes())
+            .chain(confirmed.map(|(name, _)| name))
             .filter(is_alive)
-            .filter(|name| self.stream_only_probes(name) >= self.conclusive_probes());
+            .collect();
         let without_streams = history
             .failed_streams(STREAM_MATTERS, now)
             .filter(is_alive)
             .filter(|name| self.has_blocked_streams(name, now));
-        let packets = without_packets.take(MAX_BLOCKED).cloned().map(Finding::PacketsBlocked);
+        let packets =
+            without_packets.into_iter().take(MAX_BLOCKED).cloned().map(Finding::PacketsBlocked);
         packets
             .chain(without_streams.take(MAX_BLOCKED).cloned().map(Finding::StreamsBlocked))
             .collect()
+    }
+
+    pub(super) fn relay_finding(&self) -> Option<Finding> {
+        let relayed = self.indirect_members().filter(|(_, is_relayed)| *is_relayed);
+        let members: SortedSet<&NodeId> = relayed.map(|(name, _)| name).collect();
+        let members: Vec<NodeId> = members.into_iter().cloned().collect();
+        (!members.is_empty()).then_some(Finding::NoDirectPath(members))
     }
 
     /// Returns how many of its latest probes in a row a member has answered only over a stream.

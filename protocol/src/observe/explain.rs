@@ -220,6 +220,7 @@ impl Health {
     /// - The node has found a problem with its keys or certificates.
     /// - The node's MTU is too small for QUIC.
     /// - The node is alone, and its seeds reject it, stay unreachable, or are invalid.
+    /// - One of the node's background tasks has panicked.
     pub fn is_healthy(&self) -> bool {
         use Finding::{Isolated, LostAllMembers, NothingArrives, OftenSuspected};
         let is_severe = |finding: &Finding| {
@@ -238,6 +239,7 @@ impl Health {
                     | Finding::SeedsUnreachable(_)
                     | Finding::InvalidSeeds(_)
                     | Finding::MtuTooSmall(_)
+                    | Finding::TaskPanicked(_)
             )
         };
         self.score == 0 && !self.findings.iter().any(is_severe)
@@ -315,6 +317,7 @@ impl Membership {
         findings.extend(self.mtu_finding(now));
         findings.extend(self.other_address_faults(now));
         findings.extend(self.blocked_findings(now));
+        findings.extend(self.relay_finding());
         findings.extend(self.map_findings(now));
         findings.extend(self.zone_finding(now));
         findings.extend(self.join_key_finding());

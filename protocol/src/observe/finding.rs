@@ -170,6 +170,11 @@ pub enum Finding {
     /// Within the last two minutes, the operating system refused a minimum-size QUIC datagram to
     /// this peer. Probes may pass on an open connection, but handshakes and large messages fail.
     MtuTooSmall(SocketAddr),
+    /// Only relays reach these members, so they stay alive but calls to them fail. The list has at
+    /// most 16 names. The node stays healthy, because the other end may be at fault.
+    NoDirectPath(Vec<NodeId>),
+    /// The background task with this name has panicked, and won't run again until the node restarts.
+    TaskPanicked(&'static str),
 }
 
 impl Finding {
@@ -220,6 +225,19 @@ impl fmt::Display for Finding {
                 f,
                 "the MTU towards {to} was too small for QUIC within the last two minutes: raise it \
                  to at least 1,280 bytes, or use the TCP transport"
+            ),
+            Self::NoDirectPath(members) => {
+                f.write_str("only relays reach ")?;
+                list(f, members)?;
+                f.write_str(
+                    ", so direct messages and requests may fail: check the routes and firewalls in \
+                     both directions, for UDP too",
+                )
+            }
+            Self::TaskPanicked(task) => write!(
+                f,
+                "the task for {task} has panicked and no longer runs: look for the cause in the \
+                 log, and restart the node"
             ),
             Self::JoinRejected(text) => {
                 write!(f, "a seed is running, but this node could not join it: {}", Shown(text))

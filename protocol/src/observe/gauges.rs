@@ -28,6 +28,8 @@ pub struct Gauges {
     pub members: [usize; NodeState::ALL.len()],
     /// Live members that are not [steady](crate::Member::is_steady), this node included.
     pub unsteady_members: usize,
+    /// Alive members that only relays or streams reach. A node tracks at most 16.
+    pub indirect_members: usize,
     /// Live members that have join keys, but none in common with this node.
     pub members_with_other_join_keys: usize,
     /// The health score: 0 is healthy.
@@ -64,6 +66,7 @@ impl Membership {
         Gauges {
             members,
             unsteady_members,
+            indirect_members: self.indirect_members().count(),
             members_with_other_join_keys,
             health_score: self.health_score(),
             news: QueueGauge {

@@ -12,6 +12,7 @@
 //! | `pings` | pings outside of the probes, and all acks and nacks |
 //! | `relay` | answers to pings, and pings for other nodes |
 //! | `isolation` | no suspicion and no death while no member answers |
+//! | `paths` | members that only relays or streams reach |
 //! | `awareness`, `load` | the health score, and signs that this host is overloaded |
 //!
 //! All mechanisms beyond SWIM and Lifeguard serve one rule: *silence counts only if an answer could
@@ -32,6 +33,7 @@ mod failures;
 pub(crate) mod isolation;
 mod judge;
 mod load;
+mod paths;
 pub(crate) mod pings;
 mod relay;
 mod running;
@@ -43,6 +45,7 @@ use std::time::{Duration, Instant};
 use self::awareness::Awareness;
 use self::isolation::Isolation;
 use self::load::Load;
+use self::paths::Paths;
 use self::pings::PendingPing;
 use self::running::Probe;
 use self::schedule::Schedule;
@@ -62,6 +65,7 @@ pub(crate) struct Prober {
     isolation: Isolation,
     awareness: Awareness,
     load: Load,
+    paths: Paths,
 }
 
 impl Prober {
@@ -75,6 +79,7 @@ impl Prober {
             isolation: Isolation::default(),
             awareness: Awareness::new(awareness_max_multiplier),
             load: Load::default(),
+            paths: Paths::default(),
         }
     }
 

@@ -41,6 +41,8 @@ pub(crate) enum Purpose {
     Verify,
     /// It checks whether any member answers this node. See `isolation`.
     Contact,
+    /// It checks whether the direct path to a member works. See `paths`.
+    Path,
     /// It checks whether a node runs at the address of a seed that was a member. See `seeds`.
     Seed,
     /// It checks whether members list another process with this node's name. See `twin`.
@@ -164,6 +166,7 @@ impl Membership {
             Purpose::Relay { .. }
                 | Purpose::LifeSign { .. }
                 | Purpose::Contact
+                | Purpose::Path
                 | Purpose::Seed
                 | Purpose::Twin
         );
@@ -217,6 +220,7 @@ impl Membership {
         self.accept_source(from.addr);
         if let Some(name) = &pending.target.name {
             self.learn_dialect(name.as_str(), from, ack.native);
+            self.prober.paths.forget(name);
         }
 
         match pending.purpose {
@@ -233,7 +237,7 @@ impl Membership {
             Purpose::Reconnect { member } => {
                 self.start_reconnect(Peer::named(from.addr, member), StreamPurpose::Reconnect);
             }
-            Purpose::AskToRefute => {}
+            Purpose::AskToRefute | Purpose::Path => {}
             Purpose::Verify => {
                 self.verification_answered(&pending.target);
             }
@@ -293,6 +297,11 @@ impl Membership {
             }
             Purpose::Seed => {
                 self.repeat_over_stream(pending.target, sequence, StreamPurpose::SeedPing, now);
+            }
+            Purpose::Path => {
+                if let Some(member) = &pending.target.name {
+                    self.path_ping_lost(member, now);
+                }
             }
             Purpose::Relay { .. }
             | Purpose::AskToRefute

@@ -112,6 +112,32 @@ fn a_route_that_is_cut_in_one_direction_is_found_at_both_ends() {
     );
 }
 
+fn indirect_members(net: &Net) -> usize {
+    net.hosts.iter().map(|host| host.machine.gauges(net.now).indirect_members).sum()
+}
+
+#[test]
+fn packet_loss_is_never_taken_for_a_broken_path() {
+    let mut net = healthy(5);
+    let mut rng = crate::membership::table::members::seeded_rng(1);
+    net.lose(move |_, _, _| rand::RngExt::random_bool(&mut rng, 0.05));
+    assert_eq!(net.until(secs(1200), |net| indirect_members(net) > 0), None);
+    assert!(net.hosts[0].machine.stats().probes_acked_indirect > 50);
+}
+
+#[test]
+fn a_broken_path_is_forgotten_when_its_member_dies() {
+    let mut net = healthy(5);
+    net.lose(|from, to, _| (from, to) == (0, 1));
+    net.until(secs(60), |net| indirect_members(net) == 2).expect("both ends notice");
+    let findings = net.hosts[0].machine.health(net.now).findings;
+    assert_eq!(findings, [Finding::NoDirectPath(vec![id(1)])]);
+
+    net.crash(1);
+    net.run(secs(30));
+    assert_eq!(net.hosts[0].machine.health(net.now).findings, []);
+}
+
 #[test]
 fn lost_packets_are_found_if_streams_work() {
     let mut net = healthy(4);
