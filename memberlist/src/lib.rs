@@ -135,6 +135,7 @@ pub mod metrics;
 mod metrics;
 mod seeds;
 mod stream;
+mod supervisor;
 #[doc(hidden)]
 pub mod testing;
 #[cfg(feature = "typed")]

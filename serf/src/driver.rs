@@ -39,6 +39,10 @@ pub(crate) async fn drive<T: Transport>(
             serf.carry_out(action).await;
         }
         if Instant::now() >= upkeep_at {
+            // If the node has stopped after a panic, the subscriptions must end too.
+            if serf.inner.node.settings().await.is_err() {
+                return serf.shutdown().await;
+            }
             upkeep_at = Instant::now() + UPKEEP;
             shared.with(|pool| pool.reap(serf.reap_timeouts(), now()));
             serf.write_snapshot().await;

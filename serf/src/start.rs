@@ -93,7 +93,8 @@ impl<T: Transport> Serf<T> {
         let serf = Self { inner: Arc::new(Inner { node, shared, keyring, config, snapshot_file }) };
         serf.update_own_member();
         let shared = Arc::clone(&serf.inner.shared);
-        tokio::spawn(drive(Arc::downgrade(&serf.inner), shared, is_continued));
+        let driving = drive(Arc::downgrade(&serf.inner), shared, is_continued);
+        tokio::spawn(serf.inner.node.supervised("Serf's queries and snapshot", driving));
         Ok((serf, subscriptions))
     }
 }

@@ -106,6 +106,25 @@ pub trait Hooks: Send + Sync + 'static {
 
 impl Hooks for () {}
 
+/// A bug in a wrapper that strikes once.
+#[derive(Default)]
+pub struct PanicOnce(std::sync::Mutex<Option<Traffic>>);
+
+impl PanicOnce {
+    /// Makes the next attempt to receive this kind of traffic panic.
+    pub fn arm(&self, traffic: Traffic) {
+        *lock(&self.0) = Some(traffic);
+    }
+}
+
+impl Hooks for PanicOnce {
+    fn before_receive(&self, traffic: Traffic) -> Result<(), RecvError> {
+        let is_armed = lock(&self.0).take_if(|armed| *armed == traffic).is_some();
+        assert!(!is_armed, "on purpose");
+        Ok(())
+    }
+}
+
 /// One of the library's transports, or one of their streams.
 pub enum Inner<
     N = NetTransport,

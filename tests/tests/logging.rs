@@ -595,3 +595,53 @@ async fn a_connection_can_be_followed_from_its_dial_to_its_close() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_delayed_message_only_blames_the_receive_loop_if_it_was_sent() {
+    for is_reachable in [true, false] {
+        let (log, _guard) = record_log();
+        let cluster = Cluster::in_memory(1);
+        let mut config = Config::lan("n1");
+        config.message_capacity = 1;
+        let (receiver, _unread) = Builder::new(config).messages();
+        let mut nodes = Vec::new();
+        for (number, builder) in [builder(0), receiver, builder(2)].into_iter().enumerate() {
+            nodes.push(cluster.start_at(addr(number), builder).await);
+            nodes[number].join(addr(0)).await.unwrap();
+        }
+        nodes[2].send_reliable("n1", "fills the queue").await.unwrap();
+        if !is_reachable {
+            cluster.network().partition(&[addr(0)], &[addr(1)]);
+        }
+
+        let sending = nodes[0].send_reliable("n1", "waits");
+        let sent = tokio::time::timeout(Duration::from_secs(25), sending).await;
+        assert!(!matches!(sent, Ok(Ok(()))));
+        let lines = log.take(Level::WARN);
+        let line = lines.iter().find(|line| line.message.contains("a reliable message"));
+        let text = &line.unwrap_or_else(|| panic!("{lines:#?}")).message;
+        assert_eq!(text.contains("receive loop"), is_reachable, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_keys_logs_that_it_still_uses_plaintext() {
+    for (setup, encrypt_outgoing, verify_incoming, is_logged) in [
+        (Setup::Memory, false, false, true),
+        (Setup::Memory, true, false, true),
+        (Setup::Memory, true, true, false),
+        (Setup::TcpWithTls, false, false, false),
+    ] {
+        let (log, _guard) = record_log();
+        let mut encryption = Encryption::new(keyring(&[1]));
+        encryption.encrypt_outgoing = encrypt_outgoing;
+        encryption.verify_incoming = verify_incoming;
+        let mut config = Config::lan("a");
+        config.encryption = Some(encryption);
+        Cluster::new(setup).start(Builder::new(config)).await;
+
+        let lines = log.take(Level::INFO);
+        let notice = lines.iter().find(|line| line.message.contains("plaintext"));
+        assert_eq!(notice.map(|line| line.level), is_logged.then_some(Level::INFO), "{lines:#?}");
+    }
+}

@@ -20,9 +20,14 @@ use crate::events::{Notice, StateSource};
 use crate::exchange::reliable::inbox::{Delivery, Messages};
 use crate::exchange::shared::Shared;
 use crate::log::macros::error;
+use crate::metrics::sample::Counters;
 
 /// Calls the delegate for each message. Without a delegate, the messages are dropped.
-pub(crate) async fn notify_messages(mut messages: Messages, delegate: Option<Arc<dyn Delegate>>) {
+pub(crate) async fn notify_messages(
+    mut messages: Messages,
+    delegate: Option<Arc<dyn Delegate>>,
+    drops: Arc<Counters>,
+) {
     let Some(delegate) = delegate else {
         while messages.next().await.is_some() {}
         return;
@@ -30,7 +35,7 @@ pub(crate) async fn notify_messages(mut messages: Messages, delegate: Option<Arc
     let panics = RateLimit::default();
     let try_next = |messages: &mut mpsc::Receiver<_>| messages.try_recv().ok();
     let call = move |delivery: Box<Delivery>| {
-        _ = catch_panic(&panics, || delegate.notify_message(delivery.message))
+        _ = catch_panic(&panics, &drops, || delegate.notify_message(delivery.message))
     };
     notify_all(messages.0, mpsc::Receiver::poll_recv, try_next, call).await;
 }
@@ -47,7 +52,8 @@ pub(crate) async fn notify_rest(
             Notice::UserState { from, .. } => from.clone(),
             _ => None,
         };
-        let has_succeeded = catch_panic(&panics, || notify(&*delegate, notice));
+        let has_succeeded =
+            catch_panic(&panics, &shared.context.drops, || notify(&*delegate, notice));
         if has_succeeded {
             return;
         }
@@ -101,9 +107,10 @@ fn notify(delegate: &dyn Delegate, notice: Notice) {
 
 /// Calls the delegate and catches a panic, so that later notifications are still delivered. Returns
 /// whether the call succeeded.
-fn catch_panic(panics: &RateLimit, call: impl FnOnce()) -> bool {
+fn catch_panic(panics: &RateLimit, drops: &Counters, call: impl FnOnce()) -> bool {
     let succeeded = catch_unwind(AssertUnwindSafe(call)).is_ok();
     if !succeeded {
+        drops.panicked.add_one();
         if let Some(more) = panics.allow() {
             error!(more, "the application's delegate panicked in a notification");
         }

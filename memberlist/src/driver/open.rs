@@ -27,7 +27,10 @@ impl Driver {
             let (stop, stopped) = oneshot::channel();
             self.idle_streams.insert(id, stop);
             let task = async move {
-                let result = idle::open(&*transport, &shared.context, peer, stopped).await;
+                // The box keeps the wrapper from storing the future twice.
+                let open =
+                    Box::pin(idle::open(&*transport, &shared.context, peer.clone(), stopped));
+                let result = catch_panic(open, |error| error.into_exchange_error(peer)).await;
                 let response = result.unwrap_or_else(StreamResponse::Failed);
                 shared.commands.tell(Command::StreamDone(id, response)).await;
             };

@@ -279,15 +279,16 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until the node has stopped and its port is free, without stopping the node.
     ///
-    /// A node stops when any clone calls [`shutdown`](Self::shutdown), or when its task panics. Use
-    /// this in a `select!` to stop your own tasks along with it. The waiting task holds a handle,
-    /// so dropping all the others won't stop the node.
+    /// A node stops when any clone calls [`shutdown`](Self::shutdown), or when a task that receives
+    /// packets or accepts connections [panics](crate::guide::failures#panics). Use this in a
+    /// `select!` to stop your own tasks along with it. The waiting task holds a handle, so dropping
+    /// all the others won't stop the node.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future never stops a running node.
     pub async fn wait_for_shutdown(&self) {
         self.inner.shared.hub.closed().await;
-        // After a panic, the transport is still open.
+        // The transport is still open if the node's task panicked while it was stopping.
         self.shutdown().await;
     }
 

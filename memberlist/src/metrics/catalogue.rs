@@ -44,6 +44,8 @@ pub(super) const ROWS: &[Row] = &[
     .go("memberlist.node.instances"),
     gauge("memberlist.members.unsteady", |s| s.gauges.unsteady_members as f64)
         .help("live members that are suspected again and again, including this node"),
+    gauge("memberlist.members.indirect", |s| s.gauges.indirect_members as f64)
+        .help("alive members that only relays or streams reach, at most 16"),
     gauge("memberlist.has_left", |s| f64::from(s.has_left))
         .help("1 if this node has left its cluster"),
     counter("memberlist.members.lost", |s| s.members_lost).help(
@@ -72,6 +74,8 @@ pub(super) const ROWS: &[Row] = &[
     counter("memberlist.reconnects.succeeded", |s| s.reconnects_succeeded)
         .help("failed members that returned after such an attempt"),
     // ---- failure detection
+    gauge("memberlist.unhealthy", |s| f64::from(s.is_unhealthy))
+        .help("1 if this node is not healthy or has failed; 0 after a leave or a shutdown"),
     gauge("memberlist.health.score", |s| f64::from(s.gauges.health_score))
         .help("health score of this node: 0 is healthy, above 0 is degraded")
         .go("memberlist.health.score"),
@@ -426,6 +430,7 @@ fn by_drop_reason() -> Vec<Series> {
         Series::new(&["application_slow_message"], |s| s.drops.messages),
         Series::new(&["application_slow_state"], |s| s.drops.user_states),
         Series::new(&["application_slow_ping"], |s| s.drops.ping_results),
+        Series::new(&["application_panicked"], |s| s.drops.panicked),
         Series::new(&["network_full"], |s| s.drops.packets),
         Series::new(&["stream_refused"], |s| s.drops.streams),
         Series::new(&["message_repeated"], |s| s.drops.repeated),

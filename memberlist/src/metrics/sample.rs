@@ -6,8 +6,8 @@ use std::time::Duration;
 use memberlist_protocol::{Finding, Gauges, Stats};
 
 memberlist_transport::counters! {
-    /// What a node has dropped since its start, because the application, the network or the node
-    /// itself was too slow: see [`Memberlist::drops`](crate::Memberlist::drops).
+    /// What a node has dropped since its start, mostly because the application, the network or the
+    /// node itself was too slow: see [`Memberlist::drops`](crate::Memberlist::drops).
     ///
     /// [`Stats::drops`](memberlist_protocol::Stats) counts received data that was invalid or over a
     /// limit.
@@ -32,6 +32,8 @@ memberlist_transport::counters! {
         rerouted,
         /// Copies of reliable messages that were not delivered a second time.
         repeated,
+        /// Messages, states and other notifications that were lost because the delegate panicked.
+        panicked,
     }
 }
 
@@ -41,6 +43,7 @@ pub(crate) struct Sample<'a> {
     pub(crate) stats: &'a Stats,
     pub(crate) gauges: Gauges,
     pub(crate) has_left: bool,
+    pub(crate) is_unhealthy: bool,
     pub(crate) join_failure: Option<Finding>,
     pub(crate) drops: Drops,
     /// Reliable messages that had no receipt after `protocol.stream_timeout`.

@@ -9,6 +9,7 @@ mod force_leave;
 mod keys;
 mod members;
 mod net;
+mod panics;
 mod queries;
 mod returns;
 mod snapshot;

@@ -1,6 +1,8 @@
 //! Sends a reliable message on a stream of its own, to Go nodes and to members of releases up to
 //! 0.1.3.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use memberlist_protocol::Peer;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
@@ -54,6 +56,7 @@ pub(super) async fn send_with_head(
     if status == GO_ON {
         let message = MessageFrames::user(Dialect::Native, call.payload.clone());
         channel.ask(message).await.map_err(failed)?;
+        call.progress.is_sent.store(true, Relaxed);
         status = next_status(&mut channel, peer).await?;
     }
     reliable.remember(&call.to.id, MessageForm::WithHead);
@@ -91,6 +94,7 @@ pub(super) async fn send_without_head(
     let opening = context.open_with(&**caller.transport, peer, dialect, context.timeout, None);
     let mut channel = opening.await.map_err(Failure::Refused)?;
     channel.ask(MessageFrames::user(dialect, call.payload.clone())).await.map_err(failed)?;
+    call.progress.is_sent.store(true, Relaxed);
     if dialect == Dialect::Hashicorp {
         channel.finish().await.map_err(failed)?;
     }

@@ -97,16 +97,18 @@ impl Reliable {
         self.delayed.load(Ordering::Relaxed)
     }
 
-    /// Counts and logs a message that still waits for its receipt.
-    pub(super) fn report_delay(&self, peer: &Peer, waited: Duration) {
+    /// Counts and logs a message that still has no receipt.
+    pub(super) fn report_delay(&self, peer: &Peer, waited: Duration, is_sent: bool) {
         self.delayed.fetch_add(1, Ordering::Relaxed);
-        if let Some(more) = self.delay_warnings.allow() {
-            warn!(
-                peer = %Shown(peer), ?waited, more,
-                "a reliable message is still waiting for its receipt; if the peer replies from its receive loop, \
-                 use `request` instead"
-            );
-        }
+        let Some(more) = self.delay_warnings.allow() else { return };
+        let text = if is_sent {
+            "a reliable message is still waiting for its receipt; if the peer replies from its \
+             receive loop, use `request` instead"
+        } else {
+            "a reliable message is still unsent, because the peer is unreachable or busy; run \
+             `explain` for it"
+        };
+        warn!(peer = %Shown(peer), ?waited, more, "{text}");
     }
 
     /// Returns the form that a peer supports, if it is known.

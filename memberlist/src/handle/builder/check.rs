@@ -43,7 +43,25 @@ pub(crate) fn check(config: &Config, transport: &dyn DynTransport) -> Result<Che
     if let Some(warning) = contradiction(config)? {
         warn!(node = %id, "{warning}");
     }
+    #[cfg(feature = "encryption")]
+    log_plaintext(&id, config, transport);
     Ok(Checked { id, assured_packet_bytes, layers })
+}
+
+/// Reminds the operator that the introduction of keys isn't finished. It's no warning, because the
+/// step is intended for a while.
+#[cfg(feature = "encryption")]
+fn log_plaintext(id: &NodeId, config: &Config, transport: &dyn DynTransport) {
+    let Some(encryption) = &config.encryption else { return };
+    let sends = !encryption.encrypt_outgoing;
+    let accepts = !encryption.verify_incoming;
+    if (sends || accepts) && !transport.is_encrypted() {
+        crate::log::macros::info!(
+            node = %id, sends, accepts,
+            "this node has keys, but still uses plaintext; finish by switching on \
+             `encrypt_outgoing` on all nodes, and then `verify_incoming`"
+        );
+    }
 }
 
 /// The smallest packet size that the protocol supports, in bytes.

@@ -27,6 +27,7 @@ use memberlist_transport_net::NetTransport;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
 use tracing::{Instrument, Span};
 
 use self::check::{Checked, check};
@@ -203,8 +204,10 @@ impl Builder {
 
         let (started, seeds) = oneshot::channel();
         let server = Server::new(Arc::clone(&shared), inbox.clone(), config.max_inbound_streams);
-        let accepting = accept_and_follow(Arc::clone(&transport), server, &shared, seeds, &config);
-        let accepting = tokio::spawn(accepting.instrument(span.clone()));
+        let mut tasks = JoinSet::new();
+        for task in background_tasks(&transport, server, &shared, seeds, &config) {
+            tasks.spawn(task.instrument(span.clone()));
+        }
 
         let mut driver = Driver::new(
             machine,
@@ -212,7 +215,7 @@ impl Builder {
             Arc::clone(&shared),
             receiver,
             inbox,
-            accepting,
+            tasks,
         );
         // The published view must list this node before the application gets its handle.
         span.in_scope(|| driver.publish_events());
@@ -241,26 +244,41 @@ impl Builder {
     }
 }
 
-/// Returns the task that accepts streams, follows the own address, and takes the scheduled key
-/// steps. These steps begin when `seeds` delivers the started node.
-fn accept_and_follow(
-    transport: Arc<dyn DynTransport>,
+/// Returns the tasks that end with the driver. The key schedule begins when `seeds` delivers the
+/// started node.
+fn background_tasks(
+    transport: &Arc<dyn DynTransport>,
     server: Server,
     shared: &Shared,
     seeds: oneshot::Receiver<Weak<dyn Seeds>>,
     config: &Config,
-) -> BoxFuture<'static, ()> {
-    let accept = accept_streams(Arc::clone(&transport), server, config.max_inbound_streams);
-    let follow = follow_address(Arc::clone(&transport), shared.commands.clone());
-    let keys = shared.keys.clone();
-    let schedule = async move {
-        if let Ok(seeds) = seeds.await {
-            keys.run_schedule(&*transport, seeds).await;
+) -> Vec<BoxFuture<'static, ()>> {
+    let Shared { supervisor, commands, keys, .. } = shared;
+    let accept = accept_streams(Arc::clone(transport), server, config.max_inbound_streams);
+    let follow = follow_address(Arc::clone(transport), commands.clone());
+    let mut tasks = vec![
+        supervisor.watch_vital("accepting streams", accept.boxed(), commands.clone()),
+        supervisor.watch("address tracking", follow.boxed()),
+    ];
+    if !keys.has_keys() {
+        return tasks;
+    }
+
+    let schedule = {
+        let keys = keys.clone();
+        let transport = Arc::clone(transport);
+        async move {
+            if let Ok(seeds) = seeds.await {
+                keys.run_schedule(&*transport, seeds).await;
+            }
         }
     };
-    Box::pin(async move {
-        tokio::join!(accept, async { tokio::join!(follow, schedule) });
-    })
+    let keys = keys.clone();
+    let transport = Arc::clone(transport);
+    let maintain = async move { keys.maintain(&*transport).await };
+    tasks.push(supervisor.watch("scheduled key rotation", schedule.boxed()));
+    tasks.push(supervisor.watch("key maintenance", maintain.boxed()));
+    tasks
 }
 
 /// Creates the state machine, with the packet sizes of the transport.
@@ -295,17 +313,19 @@ fn start_notifying(
     config: &Config,
     span: &Span,
 ) -> Inbox {
+    let spawn = |name, task| {
+        tokio::spawn(shared.supervisor.watch(name, task).instrument(span.clone()));
+    };
     let inbox = messages.unwrap_or_else(|| {
         let (sender, receiver) = mpsc::channel(queue_capacity(config));
         let observer = if is_observed { Some(Arc::clone(&delegate)) } else { None };
-        let notifying = notify_messages(Messages(receiver), observer);
-        tokio::spawn(notifying.boxed().instrument(span.clone()));
+        let drops = Arc::clone(&shared.context.drops);
+        spawn("message delivery", notify_messages(Messages(receiver), observer, drops).boxed());
         sender
     });
     if is_observed {
         let notices = shared.hub.subscribe(notice_capacity(config));
-        let notifying = notify_rest(notices, delegate, Arc::clone(shared));
-        tokio::spawn(notifying.boxed().instrument(span.clone()));
+        spawn("delegate notifications", notify_rest(notices, delegate, Arc::clone(shared)).boxed());
     }
     inbox
 }

@@ -324,12 +324,14 @@ impl Inner {
         if !self.config.seed_check_interval.is_zero() {
             let schedule = SeedSchedule::new(self.config.seed_check_interval, rng.random());
             let task = check_periodically(Arc::downgrade(self), seeds.clone(), schedule);
-            tasks.spawn_on(task.boxed().instrument(span.clone()), runtime);
+            let task = self.shared.supervisor.watch("seed checks", task.boxed());
+            tasks.spawn_on(task.instrument(span.clone()), runtime);
         }
 
         let rng = StdRng::seed_from_u64(rng.random());
         let task =
             join_while_alone(Arc::downgrade(self), seeds, self.config.seed_retry_interval, rng);
-        tasks.spawn_on(task.boxed().instrument(span), runtime);
+        let task = self.shared.supervisor.watch("joining the seeds", task.boxed());
+        tasks.spawn_on(task.instrument(span), runtime);
     }
 }

@@ -86,7 +86,7 @@ impl Reader {
     }
 
     /// Returns one value.
-    fn value(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
+    pub(crate) fn value(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         let labels = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let all = self.read();
         *all.get(&(name.to_owned(), labels)).unwrap_or_else(|| panic!("no {name}: {all:#?}"))

@@ -1,8 +1,10 @@
 //! The settings, metrics and diagnosis of a node, and repeatable runs.
 
 mod explain;
+mod health;
 mod members;
 pub(crate) mod metrics;
+mod panics;
 mod repeat;
 mod settings;
 mod shutdown;
