@@ -85,7 +85,7 @@ use crate::output::report::Report;
 use crate::output::{Output, Writer};
 use crate::serf::tags::TagsFile;
 
-/// The exit status after a failed start, a failed write, or a stop that did not wait for the leave
+/// The exit status after a failed start, node or write, or a stop that did not wait for the leave
 /// message.
 const FAILED: u8 = 1;
 /// The longest time to write the last lines. The reader of the output may have stopped reading.
@@ -246,6 +246,10 @@ async fn end(
             print_error("error: most members of the pool list another node under this name");
             return ExitCode::from(FAILED);
         }
+        Stop::NodeFailed => {
+            print_error("error: the node has stopped because one of its tasks failed");
+            return ExitCode::from(FAILED);
+        }
         Stop::Quit => {}
         Stop::Signal(signal) => output.try_send(Report::Leaving { name: name.clone(), signal }),
         Stop::OutputClosed => {
@@ -301,4 +305,35 @@ async fn finish(output: &Output, writer: Writer) -> Option<ExitCode> {
 fn fail(text: &str) -> ExitCode {
     print_error(&format!("error: {text}"));
     ExitCode::from(FAILED)
+}
+
+#[cfg(test)]
+mod tests {
+    use memberlist::{Transport, TransportConfig, TransportKind};
+    use tokio::sync::mpsc;
+    use tracing_subscriber::{EnvFilter, reload};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_agent_fails_when_its_node_stops_by_itself() {
+        let settings = TransportConfig::new(TransportKind::Tcp, ([127, 0, 0, 1], 0).into());
+        let transport = AnyTransport::bind(&settings).unwrap();
+        let node = Memberlist::start(transport, Config::lan("a")).await.unwrap();
+        let about = About { label: String::new(), http: None, tags_file: TagsFile::new(None) };
+        let (_filter, log) = reload::Layer::new(EnvFilter::default());
+        let agent = Arc::new(Agent::new((node.clone(), None), about, None, log));
+        let (output, _entries) = Output::to_client(false, 100);
+        let (_input, mut lines) = mpsc::channel(1);
+        let mut signals = Signals::listen().unwrap();
+
+        // A transport closes itself when its listener panics.
+        node.transport().close().await;
+        let serving = agent.serve(&[], &mut lines, &mut signals, &output);
+        let stop = timeout(Duration::from_secs(60), serving).await.expect("the agent stops");
+
+        let reporters = [(); 2].map(|()| tokio::spawn(async {}));
+        let tasks = Tasks { reporters, handlers: None, page: None };
+        assert_eq!(end(agent, stop, &mut signals, &output, tasks).await, ExitCode::from(FAILED));
+    }
 }

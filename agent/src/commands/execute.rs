@@ -6,10 +6,12 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tracing_subscriber::EnvFilter;
 
+use super::keys::KeysCommand;
 use super::{Command, HELP};
 use crate::node::{ANNOUNCE_TIMEOUT, Agent, counts};
 use crate::output::Output;
 use crate::output::credentials::Credentials;
+use crate::output::plaintext::Plaintext;
 use crate::output::report::{MemberReport, Report};
 use crate::serf;
 use crate::version::VERSION;
@@ -91,10 +93,7 @@ impl Agent {
                 Ok(()) => Report::Set { field, value },
                 Err(error) => Report::error(Some("set"), error),
             },
-            Command::Keys(command) => match &self.pool {
-                Some(pool) => command.execute_in_pool(pool).await,
-                None => command.execute(&self.node).await,
-            },
+            Command::Keys(command) => self.manage_keys(command).await,
             Command::Serf(command) => match &self.pool {
                 Some(pool) => return command.execute(pool, &self.about.tags_file, output).await,
                 None => return,
@@ -138,6 +137,17 @@ impl Agent {
             None => gone.into_iter().map(MemberReport::from).collect(),
         };
         Report::Members { members: live.into_iter().map(MemberReport::from).collect(), gone }
+    }
+
+    async fn manage_keys(&self, command: KeysCommand) -> Report {
+        let mut report = match &self.pool {
+            Some(pool) => command.execute_in_pool(pool).await,
+            None => command.execute(&self.node).await,
+        };
+        if let Report::Keys(keys) = &mut report {
+            keys.plaintext = Plaintext::of(&self.node);
+        }
+        report
     }
 
     /// Changes a setting of the protocol, or the filter of the log.

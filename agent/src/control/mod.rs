@@ -38,6 +38,8 @@ pub(crate) enum Stop {
     OutputClosed,
     /// Another member of the Serf pool has the name of this node.
     NameLost,
+    /// The node has stopped by itself, because one of its tasks panicked.
+    NodeFailed,
 }
 
 /// What follows a command: the next command, or the end of the agent.
@@ -84,8 +86,11 @@ impl Agent {
             std::future::pending().await
         };
         let stop = tokio::select! {
-            stop = until_stopped(execute_commands, signals, output) => stop,
+            biased;
+            // A lost name also stops the node.
             () = serf::pool::name_lost(self.pool.as_ref()) => Stop::NameLost,
+            () = self.node.wait_for_shutdown() => Stop::NodeFailed,
+            stop = until_stopped(execute_commands, signals, output) => stop,
         };
         seed_report.abort();
         stop

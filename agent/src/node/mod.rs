@@ -26,6 +26,7 @@ use self::events::report_events;
 use self::log::LogLevel;
 use self::tls::Reloader;
 use crate::output::Output;
+use crate::output::plaintext::Plaintext;
 use crate::output::report::{Counts, NodeReport};
 use crate::output::sanitize::lossy;
 use crate::serf::{self, tags::TagsFile};
@@ -110,6 +111,7 @@ impl Agent {
             zone: own.and_then(|own| own.zone().map(str::to_owned)),
             label: self.about.label.clone(),
             key: primary.map(|key| key.fingerprint.to_string()),
+            plaintext: Plaintext::of(node),
             http: self.about.http,
         }
     }

@@ -8,6 +8,8 @@ use memberlist::{HeldKey, KeyFailure, KeyReport, NodeId};
 use memberlist_serf::KeyCommand;
 use serde::Serialize;
 
+use super::plaintext::Plaintext;
+
 /// The result of a command, and the keys that the members have after it.
 #[derive(Default, Serialize)]
 pub(crate) struct KeysReport {
@@ -45,6 +47,9 @@ pub(crate) struct KeysReport {
     pub(super) overdue: Option<String>,
     /// Whether a rotation has finished an earlier one, and so has made no new key.
     pub(super) resumed: bool,
+    /// Set if this node still uses plaintext. Other members may too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) plaintext: Option<Plaintext>,
     /// A further remark about the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) note: Option<&'static str>,
@@ -118,6 +123,7 @@ impl KeysReport {
             stale: names(&report.stale),
             overdue: report.overdue.clone(),
             resumed: report.resumed,
+            plaintext: None,
             note: None,
         }
     }

@@ -14,6 +14,7 @@
 
 pub(crate) mod credentials;
 pub(crate) mod keys;
+pub(crate) mod plaintext;
 pub(crate) mod report;
 pub(crate) mod sanitize;
 pub(crate) mod state;

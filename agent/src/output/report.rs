@@ -12,6 +12,7 @@ use serde::{Serialize, Serializer};
 
 use super::credentials::Credentials;
 use super::keys::KeysReport;
+use super::plaintext::Plaintext;
 use super::sanitize::{escape_json, lossy, without_keys};
 use super::state::StateReport;
 
@@ -273,6 +274,8 @@ pub(crate) struct NodeReport {
     pub(crate) label: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) plaintext: Option<Plaintext>,
     /// The address of the status page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<SocketAddr>,

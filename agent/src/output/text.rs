@@ -25,6 +25,9 @@ impl NodeReport {
         if let Some(key) = &self.key {
             rest.push_str(&format!("  key {key}"));
         }
+        if let Some(plaintext) = self.plaintext {
+            rest.push_str(&format!(" ({})", plaintext.text()));
+        }
         if let Some(http) = self.http {
             rest.push_str(&format!("  http {http}"));
         }
@@ -249,6 +252,14 @@ impl KeysReport {
             for name in names {
                 let _ = write!(text, "\n  warning {}: {warning}", clean(name));
             }
+        }
+        if let Some(plaintext) = self.plaintext {
+            let _ = write!(
+                text,
+                "\n  warning this node {}; once all members have reached this step, restart them without {}",
+                plaintext.text(),
+                plaintext.next_flag()
+            );
         }
         if let Some(reason) = &self.overdue {
             let _ = write!(text, "\n  overdue {}", clean(reason));

@@ -9,7 +9,7 @@ use std::{fs, thread};
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
 use memberlist_tests::process::names;
 use memberlist_tests::program::{Agent, TempDir, cluster, program, run_to_end};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::output::log_of;
 
@@ -156,6 +156,21 @@ fn a_keyring_file_is_created_and_updated() {
         let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &bad]);
         let reported = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(reported.contains(hint) && !reported.contains(&key[8..24]), "{reported}");
+    }
+}
+
+#[test]
+fn info_and_keys_list_report_plaintext_until_the_last_step() {
+    let key = keygen(&[]);
+    let both = ["--no-encrypt-outgoing", "--no-verify-incoming"];
+    for (flags, expected) in [
+        (&both[..], json!({"sends": true, "accepts": true})),
+        (&both[1..], json!({"sends": false, "accepts": true})),
+        (&[], Value::Null),
+    ] {
+        let mut agent = Agent::start("a", &[&["--key", &key], flags].concat());
+        assert_eq!(agent.ask("info", "info")["plaintext"], expected, "{flags:?}");
+        assert_eq!(agent.ask("keys list", "keys")["plaintext"], expected, "{flags:?}");
     }
 }
 
