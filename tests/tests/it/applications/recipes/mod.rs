@@ -5,6 +5,7 @@
 mod api_seeds;
 mod expiring_keys;
 mod oldest_member;
+mod second_node;
 mod stored_peers;
 
 use std::collections::BTreeSet;
@@ -14,15 +15,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-use memberlist::{Config, SeedError};
+use memberlist::{Builder, Config, Encryption, SeedError};
 use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::keys::{held, key};
 use memberlist_tests::{Cluster, TestNode};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use self::expiring_keys::ExpiringKeys;
 use self::oldest_member::{announce_start, oldest};
+use self::second_node::second_config;
 use self::stored_peers::{load_peers, store_peers};
+use super::distance::Over;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -38,6 +42,9 @@ fn the_manual_shows_the_tested_recipes() {
         include_str!("oldest_member.rs"),
     ];
     assert_eq!(shown, tested);
+
+    let page = include_str!("../../../../../memberlist/src/guide/transports.md");
+    assert!(page.contains(include_str!("second_node.rs")));
 }
 
 /// Starts a node without a call of `join`.
@@ -330,4 +337,39 @@ async fn each_side_of_a_partition_has_an_oldest_member_until_the_heal() {
     cluster.network().heal();
     sleep(SECOND * 60).await;
     assert_eq!(oldest_names(&nodes), ["n2"; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_second_node_on_another_transport_leaves_the_old_cluster_alone() {
+    let cluster = Cluster::in_memory(1);
+    let mut old = Vec::new();
+    let mut new = Vec::new();
+    for number in 0..3 {
+        let mut encryption = Encryption::from_join_key(key(1));
+        encryption.rotate_every = Some(86_400 * SECOND);
+        let mut config = Config::lan(format!("n{number}"));
+        config.label = "blue".into();
+        config.metrics.labels = vec![("cluster".into(), "blue".into())];
+        config.seeds = vec![addr(0).to_string()];
+        config.encryption = Some(encryption);
+
+        let second = second_config(&config, key(1), vec![addr(10).to_string()]);
+        assert_ne!(second.label, config.label);
+        assert!(second.metrics.labels.contains(&("cluster".into(), second.label.clone())));
+        old.push(cluster.start_at(addr(number), Builder::new(config)).await);
+        let transport = Over::Quic.bind(&cluster, 10 + number);
+        new.push(cluster.start_over(transport, Builder::new(second)).await);
+    }
+    sleep(300 * SECOND).await;
+
+    let before = held(&old[0]);
+    new[0].keys().unwrap().rotate().await.unwrap();
+    sleep(60 * SECOND).await;
+    assert_eq!(held(&old[0]), before);
+    assert_ne!(held(&new[0]), before);
+    assert_eq!([counts(&old), counts(&new)], [[3; 3]; 2]);
+    for node in &old[1..] {
+        node.send_reliable("n0", "hello").await.unwrap();
+    }
 }
