@@ -147,6 +147,8 @@ fn the_dashboard_names_only_the_nodes_with_a_problem() {
     let keys = "Overdue rotations and broken files";
     for (title, legend, metric) in [
         ("Nodes that cannot join", "{{node}}: {{cause}}", "memberlist_joins_failing"),
+        ("Unhealthy nodes", "{{node}}", "memberlist_unhealthy"),
+        ("Members without a direct path", "{{node}}", "memberlist_members_indirect"),
         (keys, "{{node}}: rotation overdue", "memberlist_keyring_overdue"),
         (keys, "{{node}}: broken {{of}}", "memberlist_reload_failed"),
     ] {

@@ -1,6 +1,8 @@
 //! Runs nodes with the Prometheus exporter, and stores their metrics as a Prometheus server does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,9 +14,12 @@ use memberlist_tests::{Cluster, TestNode};
 use metrics_0_25::with_local_recorder;
 use metrics_exporter_prometheus_0_19::{PrometheusBuilder, PrometheusRecorder};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, sleep_until};
 
-/// The time between two scrapes on the time axis of promtool.
+/// The time between two scrapes of one node on the time axis of promtool.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
+/// The resolution of that axis.
+pub(crate) const STEP: Duration = Duration::from_secs(1);
 
 /// The label `cluster` of all nodes, unless a test sets another one.
 pub(crate) const CLUSTER: &str = "blue";
@@ -39,16 +44,21 @@ struct Target {
     instance: usize,
 }
 
+/// The samples of one instance's series by second. `None` marks a series as stale.
+type Samples = BTreeMap<String, BTreeMap<u64, Option<f64>>>;
+
 /// The scraped nodes of one test, and their samples.
 pub(crate) struct Scraper {
     pub(crate) clock: Clock,
     /// The label `cluster` of the nodes that start from now on.
     pub(crate) cluster_label: &'static str,
     targets: Vec<Target>,
-    instances: usize,
-    /// The values of each series, by the number of the scrape.
-    series: BTreeMap<String, BTreeMap<u32, f64>>,
-    scrapes: u32,
+    /// The instances of ended processes. A process that restarts at the same address reuses one.
+    ended: BTreeMap<SocketAddr, usize>,
+    instances: Vec<Samples>,
+    /// The position on the time axis.
+    second: u64,
+    next_step_at: Instant,
     started_at: SystemTime,
 }
 
@@ -61,9 +71,10 @@ impl Scraper {
             clock,
             cluster_label: CLUSTER,
             targets: Vec::new(),
-            instances: 0,
-            series: BTreeMap::new(),
-            scrapes: 0,
+            ended: BTreeMap::new(),
+            instances: Vec::new(),
+            second: 0,
+            next_step_at: Instant::now(),
             started_at: SystemTime::now(),
         }
     }
@@ -84,8 +95,11 @@ impl Scraper {
 
     /// Includes the node in all further scrapes.
     pub(crate) fn add(&mut self, node: &TestNode, exporter: Exporter) {
-        self.instances += 1;
-        self.targets.push(Target { node: node.clone(), exporter, instance: self.instances });
+        let instance = self.ended.remove(&node.addr()).unwrap_or_else(|| {
+            self.instances.push(Samples::new());
+            self.instances.len() - 1
+        });
+        self.targets.push(Target { node: node.clone(), exporter, instance });
     }
 
     /// Starts a scraped node.
@@ -122,7 +136,9 @@ impl Scraper {
     /// Ends a node and its exporter, as the exit of its process does. The node sends no leave
     /// message.
     pub(crate) async fn kill(&mut self, node: &TestNode) {
-        self.targets.retain(|target| target.node.addr() != node.addr());
+        if let Some(at) = self.targets.iter().position(|it| it.node.addr() == node.addr()) {
+            self.ended.insert(node.addr(), self.targets.remove(at).instance);
+        }
         node.shutdown().await;
     }
 
@@ -131,69 +147,118 @@ impl Scraper {
         self.run_with(minutes, async || {}).await;
     }
 
-    /// Works like [`run`](Self::run), and calls `step` before each scrape. In virtual time, `step`
-    /// must end within [`INTERVAL`].
+    /// Works like [`run`](Self::run), and calls `step` once per [`INTERVAL`]. In virtual time, it
+    /// must end within that interval.
     pub(crate) async fn run_with(&mut self, minutes: u64, mut step: impl AsyncFnMut()) {
         for _ in 0..minutes * 60 / INTERVAL.as_secs() {
-            let due = tokio::time::Instant::now() + INTERVAL;
-            step().await;
             if self.clock == Clock::Virtual {
-                assert!(tokio::time::Instant::now() <= due, "the step delays the scrape");
-                tokio::time::sleep_until(due).await;
+                let due = Instant::now() + INTERVAL;
+                self.during(step()).await;
+                assert!(Instant::now() <= due, "the step takes too long");
+                self.during(sleep_until(due)).await;
+                continue;
             }
-            self.scrape().await;
+            step().await;
+            for _ in 0..INTERVAL.as_secs() {
+                self.take_step().await;
+            }
         }
     }
 
-    async fn scrape(&mut self) {
-        for target in &self.targets {
+    /// Keeps scraping for this many seconds of virtual time.
+    pub(crate) async fn wait(&mut self, seconds: u64) {
+        self.during(sleep(Duration::from_secs(seconds))).await;
+    }
+
+    /// Keeps scraping in virtual time until `work` ends.
+    pub(crate) async fn during<R>(&mut self, work: impl Future<Output = R>) -> R {
+        // The time since the last call isn't on the axis.
+        self.next_step_at = self.next_step_at.max(Instant::now());
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => return result,
+                () = sleep_until(self.next_step_at) => {
+                    self.next_step_at += STEP;
+                    self.take_step().await;
+                }
+            }
+        }
+    }
+
+    /// Scrapes the instances that are due. As in Prometheus, each has its own offset.
+    async fn take_step(&mut self) {
+        let second = self.second;
+        self.second += 1;
+        for (instance, samples) in self.instances.iter_mut().enumerate() {
+            if !(instance as u64 * 7 + second).is_multiple_of(INTERVAL.as_secs()) {
+                continue;
+            }
+
+            // A series becomes stale at the first scrape that lacks it.
+            for values in samples.values_mut() {
+                if values.last_key_value().is_some_and(|(_, value)| value.is_some()) {
+                    values.insert(second, None);
+                }
+            }
+            let Some(target) = self.targets.iter().find(|it| it.instance == instance) else {
+                continue;
+            };
             if self.clock == Clock::Stretched {
                 target.update_metrics().await;
             }
             for line in target.page().lines().filter(|line| line.starts_with("memberlist_")) {
                 let (series, value) = line.rsplit_once("} ").unwrap();
-                let series = format!("{series},instance=\"{}\"}}", target.instance);
-                self.series.entry(series).or_default().insert(self.scrapes, value.parse().unwrap());
+                let series = format!("{series},instance=\"{instance}\"}}");
+                samples.entry(series).or_default().insert(second, Some(value.parse().unwrap()));
             }
         }
-        self.scrapes += 1;
     }
 
     /// Removes a metric from the stored series.
     pub(crate) fn remove_metric(&mut self, name: &str) {
-        let before = self.series.len();
-        self.series.retain(|series, _| name_of(series) != name);
-        assert!(self.series.len() < before, "no node has exported {name}");
+        assert!(!self.input_series(&[name].into()).is_empty(), "no node has exported {name}");
+        for samples in &mut self.instances {
+            samples.retain(|series, _| name_of(series) != name);
+        }
     }
 
-    /// Returns the time of the last scrape on the time axis, which begins with the first one.
+    /// Returns the length of the time axis.
     pub(crate) fn duration(&self) -> Duration {
-        INTERVAL * (self.scrapes - 1)
+        Duration::from_secs(self.second)
     }
 
     /// Returns the series of these metrics in the notation of `promtool test rules`.
     pub(crate) fn input_series(&self, names: &BTreeSet<&str>) -> Vec<Value> {
-        let wanted = self.series.iter().filter(|(series, _)| names.contains(name_of(series)));
-        wanted
+        let all = self.instances.iter().flatten();
+        all.filter(|(series, _)| names.contains(name_of(series)))
             .map(
                 |(series, values)| json!({"series": series, "values": self.values(series, values)}),
             )
             .collect()
     }
 
-    fn values(&self, series: &str, values: &BTreeMap<u32, f64>) -> String {
+    fn values(&self, series: &str, values: &BTreeMap<u64, Option<f64>>) -> String {
         // The clock of promtool starts at Unix time 0, so dates move by the same offset as the
         // scrapes.
         let is_date = name_of(series) == "memberlist_tls_expiry";
         let offset = self.started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64();
-        let value = |scrape: u32| match values.get(&scrape) {
-            Some(date) if is_date && *date > 0.0 => (date - offset).to_string(),
-            Some(value) => value.to_string(),
-            // Prometheus marks a series as stale at the first scrape that lacks it.
-            None if scrape > 0 && values.contains_key(&(scrape - 1)) => "stale".to_owned(),
-            None => "_".to_owned(),
-        };
-        (0..self.scrapes).map(value).collect::<Vec<_>>().join(" ")
+
+        let mut words = Vec::new();
+        let mut next = 0;
+        for (&second, value) in values {
+            if second > next {
+                words.push(format!("_x{}", second - next));
+            }
+            words.push(match value {
+                Some(date) if is_date && *date > 0.0 => (date - offset).to_string(),
+                Some(value) => value.to_string(),
+                None => "stale".to_owned(),
+            });
+            next = second + 1;
+        }
+        words.join(" ")
     }
 }
 

@@ -14,7 +14,8 @@ async fn partitioned(n: usize, side: usize) -> Scraper {
     scraper.run(1).await;
     let all: Vec<_> = nodes.iter().collect();
     cluster.rules().partition(&addrs(&all[..side]), &addrs(&all[side..]));
-    scraper.run(8).await;
+    // The alert needs five minutes after the deaths and the next scrape.
+    scraper.wait(390).await;
     scraper
 }
 
@@ -56,6 +57,20 @@ pub(super) async fn a_node_whose_other_seed_is_silent_cannot_join() -> Scraper {
 
 pub(super) async fn a_node_with_another_label_cannot_join() -> Scraper {
     unable_to_join(false).await
+}
+
+/// Two processes start with one name on opposite sides of a partition, which then ends.
+pub(super) async fn a_process_that_loses_its_name_is_unhealthy() -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let cluster = Cluster::new(Setup::Memory);
+    let nodes = scraper.joined(&cluster, 3).await;
+    let twin = scraper.start(&cluster, Builder::new(Config::lan("n1"))).await;
+    let other = cluster.start(Builder::new(Config::lan("other"))).await;
+    twin.join(other.addr()).await.unwrap();
+    scraper.run(1).await;
+    other.join(nodes[0].addr()).await.unwrap();
+    scraper.run(12).await;
+    scraper
 }
 
 /// Rejects the member `n1`.
