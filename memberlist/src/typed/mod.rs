@@ -42,8 +42,8 @@
 //! - Decoding counts each number at its full width towards [`MAX_VALUE_BYTES`], so a value can
 //!   encode but fail to decode. For example, 2.7 million small `u64` values encode to 2.7 MB, but
 //!   count as 21.6 MB.
-//! - Decoding doesn't limit the nesting depth. With a recursive type, 20 kB from a peer can overflow
-//!   the stack, which **aborts the process**. [`msgpack`] returns an error for such input.
+//! - Decoding doesn't limit the nesting depth. With a recursive type, 20 kB from a peer can
+//!   overflow the stack, which **aborts the process**. [`msgpack`] returns an error for such input.
 
 pub mod msgpack;
 

@@ -173,7 +173,8 @@ pub enum Finding {
     /// Only relays reach these members, so they stay alive but calls to them fail. The list has at
     /// most 16 names. The node stays healthy, because the other end may be at fault.
     NoDirectPath(Vec<NodeId>),
-    /// The background task with this name has panicked, and won't run again until the node restarts.
+    /// The background task with this name has panicked, and won't run again until the node
+    /// restarts.
     TaskPanicked(&'static str),
 }
 

@@ -20,9 +20,9 @@ use std::time::Duration;
 /// step 3.
 ///
 /// Step 2 applies `search`, `domain` and `ndots` as glibc does, and uses the first name that has
-/// records. If a suffix times out or is refused, the remaining suffixes are skipped, but the name is
-/// still tried as given. A name with a final dot gets no suffix. On Windows, the primary DNS suffix
-/// comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect step 3.
+/// records. If a suffix times out or is refused, the remaining suffixes are skipped, but the name
+/// is still tried as given. A name with a final dot gets no suffix. On Windows, the primary DNS
+/// suffix comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect step 3.
 ///
 /// Unlike glibc, the node also continues with the next server once one has been silent for 1 s (by
 /// default, with two servers). That server may then find the name under a later suffix before the

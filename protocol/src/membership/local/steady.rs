@@ -230,7 +230,8 @@ impl Membership {
             // The members that this node had not suspected yet were not on its side either.
             Some(Side::Minority)
         } else {
-            // Isolation is measured from the last ack in a packet, so there is none where UDP is blocked.
+            // Isolation is measured from the last ack in a packet, so there is none where UDP is
+            // blocked.
             let has_packets = !self.receives_no_packets(now);
             let isolation =
                 if has_packets { self.config.isolation_timeout } else { Duration::ZERO };

@@ -215,7 +215,8 @@ impl Search {
         self.timeout / 4 * 3 / self.server_count().clamp(1, 3)
     }
 
-    /// Returns how long a dead server delays a lookup: 1 s with two servers and the default timeout.
+    /// Returns how long a dead server delays a lookup: 1 s with two servers and the default
+    /// timeout.
     fn max_silence(&self) -> Duration {
         self.timeout / 5 / self.server_count().max(2)
     }
