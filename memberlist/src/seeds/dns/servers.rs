@@ -60,10 +60,10 @@ impl Servers {
         options.use_hosts_file = ResolveHosts::Never;
         options.try_tcp_on_error = true;
         options.edns0 = true;
-        // hickory ignores a response after this time, and glibc's default is 5 s too. The search
-        // limits the total time for a server.
+        // hickory ignores a response after this time. With our default, it's glibc's 5 s.
         options.timeout = (timeout / 2).max(Duration::from_millis(1));
-        options.attempts = 2;
+        // The search retries by itself, so that a timeout can't hide an earlier SERVFAIL.
+        options.attempts = 0;
         Ok(Self { config, options })
     }
 

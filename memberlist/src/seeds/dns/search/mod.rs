@@ -11,8 +11,7 @@
 //!   records wins. The original search keeps running, because the server may just be slow, and the
 //!   next one is often a public fallback that doesn't know internal names.
 //! - Some networks drop AAAA queries, so once the A query has failed, the AAAA query only gets a
-//!   [grace period](grace) before we move on, and none after NXDOMAIN. A later response still
-//!   counts if nothing else does.
+//!   [grace period](grace) before we move on. A later response still counts if nothing else does.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -33,6 +32,9 @@ use super::servers::{NameServer, is_unknown, response_code};
 mod tests;
 
 const MIN_GRACE: Duration = Duration::from_millis(500);
+/// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
+/// records.
+const NXDOMAIN_GRACE: Duration = Duration::from_millis(50);
 
 /// Returns how long to wait for further responses, given how long the first one took.
 pub(super) fn grace(first_response: Duration) -> Duration {
@@ -182,8 +184,7 @@ impl Search {
             let mut failure = None;
             let mut allows_next_suffix = false;
             for server in servers {
-                let response = self.servers[server].query(name.clone(), kind);
-                let mut response = pin!(timeout(self.query_timeout(), response));
+                let mut response = pin!(self.ask(server, &name, kind));
                 let response = match timeout(self.max_silence(), &mut response).await {
                     Ok(response) => response,
                     Err(_) => {
@@ -192,9 +193,8 @@ impl Search {
                     }
                 };
                 let error = match response {
-                    Ok(Ok(records)) => return Ok(records),
-                    Ok(Err(error)) => error,
-                    Err(_) => NetError::Timeout,
+                    Ok(records) => return Ok(records),
+                    Err(error) => error,
                 };
 
                 let is_denial = is_unknown(&error);
@@ -207,6 +207,26 @@ impl Search {
             }
             Err(Miss { error: failure.unwrap_or(NetError::NoConnections), allows_next_suffix })
         })
+    }
+
+    /// Asks one server, and retries once after a failure.
+    async fn ask(
+        &self,
+        server: usize,
+        name: &Name,
+        kind: RecordType,
+    ) -> Result<Vec<RData>, NetError> {
+        let query = || self.servers[server].query(name.clone(), kind);
+        let started = Instant::now();
+        let failure = match timeout(self.query_timeout(), query()).await {
+            Ok(Err(error)) if !is_unknown(&error) => error,
+            Ok(response) => return response,
+            Err(_) => return Err(NetError::Timeout),
+        };
+        match timeout(self.query_timeout().saturating_sub(started.elapsed()), query()).await {
+            Ok(Err(NetError::Timeout)) | Err(_) => Err(failure),
+            Ok(response) => response,
+        }
     }
 
     /// Returns how long one server may take. Even if three servers time out on a suffix, a quarter
@@ -244,8 +264,7 @@ async fn either_version<'a>(
         },
         Either::Left((Err(v4_miss), mut v6)) => {
             let wait = match response_code(&v4_miss.error) {
-                // The name has no records of any type.
-                Some(ResponseCode::NXDomain) => Duration::ZERO,
+                Some(ResponseCode::NXDomain) => NXDOMAIN_GRACE,
                 Some(_) => grace(started.elapsed()),
                 None => MIN_GRACE,
             };

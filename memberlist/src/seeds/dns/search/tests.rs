@@ -104,6 +104,7 @@ async fn both_ip_versions_come_from_the_same_name() {
     for (rules, expected) in [
         ("seeds.x/A=found@100 seeds.y/AAAA=found", "0:seeds.x/A"),
         ("seeds.x/AAAA=found@100 seeds.x/A=nodata seeds.y/A=found", "0:seeds.x/AAAA"),
+        ("seeds.x/AAAA=found@20 seeds.y/A=found", "0:seeds.x/AAAA"),
         ("seeds.x/A=found@5000 seeds.y=found", "0:seeds.x/A"),
         ("seeds.x/AAAA=found@1500 seeds.x/A=nodata@800 seeds.y=found", "0:seeds.x/AAAA"),
         ("seeds.x/A=found seeds.x/AAAA=found@100", "0:seeds.x/A 0:seeds.x/AAAA"),
@@ -118,6 +119,8 @@ async fn servfail_tries_the_next_server_and_then_the_next_suffix() {
     check(&["seeds.x=servfail seeds.y=found", "*=servfail"], "0:seeds.y", 0).await;
     check(&["seeds.x=servfail seeds.y=found", "*=refused"], "0:seeds.y", 0).await;
     check(&["*=refused", "seeds.y=found"], "1:seeds.y", 0).await;
+    check(&["seeds.x=servfail@3000 seeds.y=found"], "0:seeds.y", 6000).await;
+    check(&["seeds.x=servfail@4000 seeds.y=found"], "0:seeds.y", 7500).await;
 
     let outcome = look_up("seeds", Wanted::Services, &["seeds.x=servfail"]).await;
     assert_eq!(response_code(&outcome.error.unwrap()), Some(ResponseCode::ServFail));
@@ -152,7 +155,7 @@ async fn a_failure_of_the_name_as_given_does_not_skip_the_suffixes() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_aaaa_query_only_delays_the_next_suffix() {
     for (rules, found, millis) in [
-        ("*/AAAA=silent seeds=found", "0:seeds/A", 0),
+        ("*/AAAA=silent seeds=found", "0:seeds/A", 150),
         ("*/AAAA=silent seeds.x=nodata seeds.y=found", "0:seeds.y/A", 500),
         ("seeds.x/AAAA=found@2000", "0:seeds.x/AAAA", 2000),
     ] {
