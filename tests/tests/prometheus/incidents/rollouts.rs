@@ -87,6 +87,11 @@ pub(super) async fn a_rollout_without_pauses_raises_no_alert() -> Scraper {
     rollout(1, 10, 0).await
 }
 
+/// Some nodes are always scraped while a member is down, and others never are.
+pub(super) async fn a_rollout_in_step_with_the_scrapes_raises_no_alert() -> Scraper {
+    rollout(1, 7, 8).await
+}
+
 pub(super) async fn a_slow_rollout_in_batches_raises_no_alert() -> Scraper {
     rollout(3, 50, 45).await
 }
@@ -121,4 +126,17 @@ pub(super) async fn scheduled_key_rotations_raise_no_alert() -> Scraper {
     fleet.scraper.run(20).await;
     assert_ne!(held(&fleet.nodes[0]), before);
     fleet.end().await
+}
+
+/// A liveness probe may restart the cut-off members again and again.
+pub(super) async fn a_partition_with_a_restarting_minority_counts_differently() -> Scraper {
+    let mut fleet = Fleet::new(5, None).await;
+    fleet.cluster.network().partition(&[0, 1].map(addr), &[2, 3, 4].map(addr));
+    let _majority = fleet.nodes.split_off(2);
+    for number in [0, 1].into_iter().cycle().take(5) {
+        fleet.scraper.wait(80).await;
+        fleet.stop_oldest(1).await;
+        fleet.start(number).await;
+    }
+    fleet.scraper
 }
