@@ -85,8 +85,8 @@ use crate::output::report::Report;
 use crate::output::{Output, Writer};
 use crate::serf::tags::TagsFile;
 
-/// The exit status after a failed start, node or write, or a stop that did not wait for the leave
-/// message.
+/// The exit status if the start, the node or a write has failed, or if a stop didn't wait for the
+/// leave message.
 const FAILED: u8 = 1;
 /// The longest time to write the last lines. The reader of the output may have stopped reading.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -241,16 +241,11 @@ async fn end(
     Tasks { reporters, handlers, page }: Tasks,
 ) -> ExitCode {
     let name = agent.name().to_owned();
+    if let Some(error) = stop.error() {
+        return fail(error);
+    }
     match stop {
-        Stop::NameLost => {
-            print_error("error: most members of the pool list another node under this name");
-            return ExitCode::from(FAILED);
-        }
-        Stop::NodeFailed => {
-            print_error("error: the node has stopped because one of its tasks failed");
-            return ExitCode::from(FAILED);
-        }
-        Stop::Quit => {}
+        Stop::Quit | Stop::NameLost | Stop::NodeFailed => {}
         Stop::Signal(signal) => output.try_send(Report::Leaving { name: name.clone(), signal }),
         Stop::OutputClosed => {
             print_error(
@@ -331,9 +326,6 @@ mod tests {
         node.transport().close().await;
         let serving = agent.serve(&[], &mut lines, &mut signals, &output);
         let stop = timeout(Duration::from_secs(60), serving).await.expect("the agent stops");
-
-        let reporters = [(); 2].map(|()| tokio::spawn(async {}));
-        let tasks = Tasks { reporters, handlers: None, page: None };
-        assert_eq!(end(agent, stop, &mut signals, &output, tasks).await, ExitCode::from(FAILED));
+        assert!(stop.error().is_some());
     }
 }

@@ -42,6 +42,17 @@ pub(crate) enum Stop {
     NodeFailed,
 }
 
+impl Stop {
+    /// Returns the error if the agent must fail, because it no longer has a running node.
+    pub(crate) fn error(&self) -> Option<&'static str> {
+        match self {
+            Self::NameLost => Some("most members of the pool list another node under this name"),
+            Self::NodeFailed => Some("the node has stopped because one of its tasks failed"),
+            Self::Quit | Self::Signal(_) | Self::OutputClosed => None,
+        }
+    }
+}
+
 /// What follows a command: the next command, or the end of the agent.
 enum Flow {
     Continue,

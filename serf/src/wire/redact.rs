@@ -2,6 +2,8 @@
 //!
 //! An invalid key becomes `None`, because it may still contain most of a real one.
 
+use std::fmt;
+
 use memberlist::security::{Fingerprint, SecretKey};
 
 pub(crate) fn bytes(key: &[u8]) -> Option<Fingerprint> {
@@ -17,6 +19,14 @@ pub(crate) fn list(keys: &[String]) -> Vec<Option<Fingerprint>> {
 }
 
 /// Describes an encoded message, which may contain keys.
-pub(crate) fn payload(bytes: &[u8]) -> String {
-    format!("{} bytes", bytes.len())
+pub(crate) fn payload(bytes: &[u8]) -> impl fmt::Debug {
+    Omitted(bytes.len())
+}
+
+struct Omitted(usize);
+
+impl fmt::Debug for Omitted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "<{} bytes>", self.0)
+    }
 }

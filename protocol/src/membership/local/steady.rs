@@ -230,8 +230,7 @@ impl Membership {
             // The members that this node had not suspected yet were not on its side either.
             Some(Side::Minority)
         } else {
-            // Isolation is measured from the last ack in a packet, so there is none where UDP is
-            // blocked.
+            // Isolation counts from the last ack packet, so there's none where UDP is blocked.
             let has_packets = !self.receives_no_packets(now);
             let isolation =
                 if has_packets { self.config.isolation_timeout } else { Duration::ZERO };

@@ -12,7 +12,7 @@ pub fn second_config(old: &Config, join_key: SecretKey, seeds: Vec<String>) -> C
     encryption.rotate_every = old.encryption.as_ref().and_then(|old| old.rotate_every);
     config.encryption = Some(encryption);
 
-    config.metrics.labels =
-        vec![("node".into(), config.name.clone()), ("cluster".into(), config.label.clone())];
+    config.metrics.labels.retain(|(name, _)| name != "cluster");
+    config.metrics.labels.push(("cluster".into(), config.label.clone()));
     config
 }
