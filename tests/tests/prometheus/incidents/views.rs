@@ -59,6 +59,17 @@ pub(super) async fn a_node_with_another_label_cannot_join() -> Scraper {
     unable_to_join(false).await
 }
 
+/// Scrapes only the newcomer.
+pub(super) async fn a_process_whose_name_is_in_use_cannot_join() -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let cluster = Cluster::new(Setup::Memory);
+    let members = cluster.joined(2).await;
+    let newcomer = scraper.start(&cluster, Builder::new(Config::lan(members[1].name()))).await;
+    newcomer.set_seeds(members[0].addr()).unwrap();
+    scraper.run(7).await;
+    scraper
+}
+
 /// Two processes start with one name on opposite sides of a partition, which then ends.
 pub(super) async fn a_process_that_loses_its_name_is_unhealthy() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
