@@ -28,7 +28,7 @@ pub(super) async fn a_killed_process_is_lost() -> Scraper {
 
 pub(super) async fn an_unreachable_host_is_lost() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 3).await;
     scraper.run(5).await;
 
@@ -41,7 +41,7 @@ pub(super) async fn an_unreachable_host_is_lost() -> Scraper {
 
 pub(super) async fn a_member_whose_address_has_another_name_is_lost() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let change = |config: &mut Config| {
         without_expiry(config);
         config.protocol.crash_detection = false;

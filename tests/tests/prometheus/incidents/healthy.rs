@@ -4,7 +4,7 @@ use memberlist::protocol::DropReason;
 use memberlist::{Builder, Config, Encryption, NodeState};
 use memberlist_tests::cluster::until_state;
 use memberlist_tests::keys::{key, keyring, keys};
-use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode};
+use memberlist_tests::{Cluster, MAX_WAIT, TestNode};
 
 use super::network::cause_false_suspicion;
 use crate::scraper::{Clock, Scraper};
@@ -14,7 +14,7 @@ const MINUTES: u64 = 8;
 
 pub(super) async fn joins_leaves_and_a_key_rotation_raise_no_alert() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let directory = tempfile::tempdir().unwrap();
     let encrypt = |config: &mut Config| {
         let file = directory.path().join(&config.name);
@@ -41,16 +41,16 @@ pub(super) async fn joins_leaves_and_a_key_rotation_raise_no_alert() -> Scraper 
 
 pub(super) async fn two_clusters_with_the_same_node_names_raise_no_alert() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    scraper.joined(&Cluster::new(Setup::Memory), 2).await;
+    scraper.joined(&Cluster::in_memory(1), 2).await;
     scraper.cluster_label = "green";
-    scraper.joined(&Cluster::new(Setup::Memory), 3).await;
+    scraper.joined(&Cluster::in_memory(1), 3).await;
     scraper.run(MINUTES).await;
     scraper
 }
 
 pub(super) async fn a_single_node_raises_no_alert() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    scraper.joined(&Cluster::new(Setup::Memory), 1).await;
+    scraper.joined(&Cluster::in_memory(1), 1).await;
     scraper.run(MINUTES).await;
     scraper
 }
@@ -65,7 +65,7 @@ async fn after_a_leave(cluster: &Cluster, n: usize) -> (Scraper, Vec<TestNode>) 
 }
 
 pub(super) async fn the_last_member_after_a_leave_raises_no_alert() -> Scraper {
-    let (mut scraper, nodes) = after_a_leave(&Cluster::new(Setup::Memory), 2).await;
+    let (mut scraper, nodes) = after_a_leave(&Cluster::in_memory(1), 2).await;
     scraper.kill(&nodes[1]).await;
     scraper.run(MINUTES).await;
     scraper
@@ -73,7 +73,7 @@ pub(super) async fn the_last_member_after_a_leave_raises_no_alert() -> Scraper {
 
 /// The node that has left does not receive the later join.
 pub(super) async fn a_node_that_runs_after_its_leave_raises_no_alert() -> Scraper {
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let (mut scraper, nodes) = after_a_leave(&cluster, 3).await;
     scraper.run(1).await;
     let new = scraper.start(&cluster, Builder::new(Config::lan("new"))).await;
@@ -83,7 +83,7 @@ pub(super) async fn a_node_that_runs_after_its_leave_raises_no_alert() -> Scrape
 }
 
 pub(super) async fn an_exporter_that_outlives_its_node_raises_no_alert() -> Scraper {
-    let (mut scraper, nodes) = after_a_leave(&Cluster::new(Setup::Memory), 3).await;
+    let (mut scraper, nodes) = after_a_leave(&Cluster::in_memory(1), 3).await;
     nodes[2].shutdown().await;
     scraper.run(MINUTES).await;
     scraper
@@ -92,7 +92,7 @@ pub(super) async fn an_exporter_that_outlives_its_node_raises_no_alert() -> Scra
 /// Each member counts the same suspicion.
 pub(super) async fn one_false_suspicion_in_a_large_cluster_raises_no_alert() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 13).await;
     scraper.run(1).await;
     cause_false_suspicion(&cluster, &nodes).await;
@@ -102,7 +102,7 @@ pub(super) async fn one_false_suspicion_in_a_large_cluster_raises_no_alert() -> 
 
 pub(super) async fn one_unencrypted_packet_raises_no_alert() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let encrypt = |config: &mut Config| config.encryption = Some(Encryption::new(keyring(&[1])));
     let nodes = scraper.joined_with(&cluster, 2, encrypt).await;
     scraper.run(1).await;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use memberlist::{Builder, Config, Encryption};
+use memberlist_tests::Cluster;
 use memberlist_tests::keys::{fingerprint, key, keyring, keys};
-use memberlist_tests::{Cluster, Setup};
 
 use crate::scraper::{Clock, Scraper};
 
@@ -21,7 +21,7 @@ fn in_file(path: &Path) -> Option<Encryption> {
 /// Starts a node that retries its seed, which has key 1.
 async fn joining_with(encryption: Option<Encryption>) -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined_with(&cluster, 2, |config| config.encryption = in_memory(1)).await;
     scraper.run(1).await;
     let mut config = Config::lan("joining");
@@ -44,7 +44,7 @@ pub(super) async fn a_broken_keyring_file_is_a_failed_reload() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("keys.json");
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     scraper.joined_with(&cluster, 1, |config| config.encryption = in_file(&path)).await;
     scraper.run(1).await;
     fs::write(&path, "[broken").unwrap();
@@ -54,7 +54,7 @@ pub(super) async fn a_broken_keyring_file_is_a_failed_reload() -> Scraper {
 
 pub(super) async fn a_rotation_without_a_keyring_file_is_unsaved() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined_with(&cluster, 2, |config| config.encryption = in_memory(1)).await;
     scraper.run(1).await;
     keys(&nodes[0]).rotate_to(key(2)).await.unwrap();
@@ -74,7 +74,7 @@ async fn with_old_key(n: usize) -> Scraper {
         File::options().write(true).open(&path).unwrap().set_modified(changed_at).unwrap();
     };
     for _ in 0..n {
-        scraper.joined_with(&Cluster::new(Setup::Memory), 1, change).await;
+        scraper.joined_with(&Cluster::in_memory(1), 1, change).await;
     }
     scraper.run(2).await;
     scraper
@@ -95,7 +95,7 @@ pub(super) async fn a_key_with_half_of_its_messages_is_worn_out() -> Scraper {
     let history = format!("primary {} 60 {}\n", fingerprint(1), (1_u64 << 31) + 1);
     fs::write(directory.path().join("keys.json.history"), history).unwrap();
     scraper
-        .joined_with(&Cluster::new(Setup::Memory), 1, |config| config.encryption = in_file(&path))
+        .joined_with(&Cluster::in_memory(1), 1, |config| config.encryption = in_file(&path))
         .await;
     scraper.run(2).await;
     scraper
@@ -111,14 +111,14 @@ pub(super) async fn a_rotation_that_a_member_blocks_is_overdue() -> Scraper {
         config.encryption =
             if config.name.ends_with('0') { scheduled.clone() } else { in_memory(1) };
     };
-    scraper.joined_with(&Cluster::new(Setup::Memory), 2, change).await;
+    scraper.joined_with(&Cluster::in_memory(1), 2, change).await;
     scraper.run(18).await;
     scraper
 }
 
 pub(super) async fn a_member_with_another_join_key_is_reported_within_a_minute() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let change = |config: &mut Config| config.encryption = Some(Encryption::from_join_key(key(1)));
     let nodes = scraper.joined_with(&cluster, 3, change).await;
     keys(&nodes[0]).rotate().await.unwrap();

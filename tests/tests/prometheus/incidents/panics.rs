@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use memberlist::{Builder, Config, Delegate, UserMessage};
 use memberlist_tests::transport::PanicOnce;
-use memberlist_tests::{Cluster, Setup, Traffic};
+use memberlist_tests::{Cluster, Traffic};
 
 use super::network::TWO_A_SECOND;
 use crate::scraper::{Clock, Scraper};
@@ -12,7 +12,7 @@ use crate::scraper::{Clock, Scraper};
 /// The process and its exporter keep running.
 pub(super) async fn a_node_that_stops_after_a_panic_is_unhealthy() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 2).await;
     let bug = Arc::new(PanicOnce::default());
     let mut config = Config::lan("buggy");
@@ -39,7 +39,7 @@ impl Delegate for Panicking {
 
 pub(super) async fn messages_for_a_panicking_delegate_are_drops() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 1).await;
     let builder = Builder::new(Config::lan("buggy")).delegate(Panicking);
     let buggy = scraper.start(&cluster, builder).await;

@@ -2,14 +2,14 @@
 
 use memberlist::{Builder, Config, Delegate, Node, Refusal};
 use memberlist_tests::cluster::addrs;
-use memberlist_tests::{Cluster, Setup, Traffic};
+use memberlist_tests::{Cluster, Traffic};
 
 use crate::scraper::{Clock, Scraper};
 
 /// Separates the first `side` nodes from the others.
 async fn partitioned(n: usize, side: usize) -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, n).await;
     scraper.run(1).await;
     let all: Vec<_> = nodes.iter().collect();
@@ -29,7 +29,7 @@ pub(super) async fn the_sides_of_an_even_partition_miss_members() -> Scraper {
 
 pub(super) async fn halves_that_never_joined_miss_members() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     scraper.joined(&cluster, 2).await;
     scraper.joined_with(&cluster, 2, |config| config.name.insert_str(0, "other-")).await;
     scraper.run(6).await;
@@ -39,7 +39,7 @@ pub(super) async fn halves_that_never_joined_miss_members() -> Scraper {
 /// Scrapes only the joiner, whose seeds are itself and a node with another label.
 async fn unable_to_join(is_silent: bool) -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let seed = cluster.node("seed").await;
     if is_silent {
         cluster.network().vanish(seed.addr());
@@ -62,7 +62,7 @@ pub(super) async fn a_node_with_another_label_cannot_join() -> Scraper {
 /// Scrapes only the newcomer.
 pub(super) async fn a_process_whose_name_is_in_use_cannot_join() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let members = cluster.joined(2).await;
     let newcomer = scraper.start(&cluster, Builder::new(Config::lan(members[1].name()))).await;
     newcomer.set_seeds(members[0].addr()).unwrap();
@@ -73,7 +73,7 @@ pub(super) async fn a_process_whose_name_is_in_use_cannot_join() -> Scraper {
 /// Two processes start with one name on opposite sides of a partition, which then ends.
 pub(super) async fn a_process_that_loses_its_name_is_unhealthy() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 3).await;
     let twin = scraper.start(&cluster, Builder::new(Config::lan("n1"))).await;
     let other = cluster.start(Builder::new(Config::lan("other"))).await;
@@ -95,7 +95,7 @@ impl Delegate for Strict {
 
 pub(super) async fn a_rejected_member_is_a_disagreement() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 3).await;
     let strict =
         scraper.start(&cluster, Builder::new(Config::lan("strict")).delegate(Strict)).await;
@@ -109,7 +109,7 @@ pub(super) async fn a_rejected_member_is_a_disagreement() -> Scraper {
 /// for the update.
 pub(super) async fn a_node_that_misses_updates_does_not_converge() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
-    let cluster = Cluster::new(Setup::Memory);
+    let cluster = Cluster::in_memory(1);
     let nodes = scraper.joined(&cluster, 3).await;
     scraper.run(1).await;
     for other in &nodes[1..] {
