@@ -134,6 +134,14 @@ impl Run<'_> {
         self.world.watch.violation().is_some() || self.stop.is_requested()
     }
 
+    /// Returns whether any member lists this process as alive or suspect.
+    fn is_listed(&self, id: ProcessId) -> bool {
+        let name = self.world.process(id).name.as_str();
+        let members = self.world.processes().iter().filter(|process| process.is_member());
+        let mut views = members.filter_map(|process| process.machine()?.member(name));
+        views.any(|seen| seen.state.is_live())
+    }
+
     /// Starts all processes within a second, and lets each join another one.
     fn start_cluster(&mut self) {
         for id in 0..self.scenario.nodes as ProcessId {
@@ -278,11 +286,16 @@ impl Run<'_> {
         };
         let since = self.world.now();
         self.world.crash(victim);
-        while !self.is_over() && disagreement(&self.world).is_some() {
-            // The removal check ends this loop if it takes too long.
+        // The removal check ends this loop if it takes too long.
+        while !self.is_over() && self.is_listed(victim) {
             self.advance_to(self.world.now() + SECOND);
         }
         let took = self.world.now() - since;
+        // Other news, such as the end of a flapping mark, may still be on its way.
+        while let Some(what) = disagreement(&self.world).filter(|_| !self.is_over()) {
+            self.world.note(&what);
+            self.advance_to(self.world.now() + SECOND);
+        }
         self.wait_for_copies();
         self.broadcast_in_the_calm();
         self.advance_to(self.world.now() + QUIET);
