@@ -292,7 +292,8 @@ impl Run<'_> {
         }
         let took = self.world.now() - since;
         // Other news, such as the end of a flapping mark, may still be on its way.
-        while let Some(what) = disagreement(&self.world).filter(|_| !self.is_over()) {
+        while !self.is_over() {
+            let Some(what) = disagreement(&self.world) else { break };
             self.world.note(&what);
             self.advance_to(self.world.now() + SECOND);
         }

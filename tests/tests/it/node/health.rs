@@ -62,10 +62,10 @@ async fn relays_are_reported_until_the_route_is_back(over: Over) {
         nodes[1].send_reliable(name, "hello").await.unwrap_err();
     }
     sleep(90 * SECOND).await;
-    // A wrong key at a stranger doesn't explain the missing route.
-    let stranger = start(&cluster, over, 9, 2).await;
-    stranger.join(addr(1)).await.unwrap_err();
-    stranger.shutdown().await;
+    // A non-member's wrong key doesn't explain the missing route.
+    let non_member = start(&cluster, over, 9, 2).await;
+    non_member.join(addr(1)).await.unwrap_err();
+    non_member.shutdown().await;
 
     let health = nodes[1].health().await.unwrap();
     let far = ["n2", "n5", "n8"].map(|name| NodeId::new(name).unwrap());
