@@ -50,7 +50,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: localhost/memberlist-agent:0.1.8
+          image: localhost/memberlist-agent:0.1.9
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)
