@@ -125,27 +125,35 @@ impl Http {
 
     /// Starts to answer requests about the node.
     pub(crate) fn serve(self, node: Memberlist<AnyTransport>) -> Result<Server, String> {
-        let data = Arc::new(PageData::new(node, self.label));
-        let exporter = Arc::new(self.exporter);
-        let (sender, _) = broadcast::channel(BACKLOG);
-        let (page, policy) = page()?;
-        let site = Arc::new(Site {
-            data: Arc::clone(&data),
-            exporter: Arc::clone(&exporter),
-            changes: sender.downgrade(),
-            viewer_permits: Arc::new(Semaphore::new(MAX_VIEWERS)),
-            on_loopback: self.addr.ip().to_canonical().is_loopback(),
-            readiness: Readiness::new(data.node.clone()),
-            page,
-            policy,
-        });
-        tokio::spawn(async move { data.publish(exporter, sender).await });
+        let site = Site::start(PageData::new(node, self.label), self.exporter, self.addr)?;
         let (stop, stopped) = oneshot::channel::<()>();
         let limits = Limits { connections: MAX_CONNECTIONS, head_timeout: HEAD_TIMEOUT };
         // An error means that the sender was dropped, which also stops the server.
         let until = async move { drop(stopped.await) };
         let server = tokio::spawn(serve(self.listener, routes(site), limits, until));
         Ok(Server { stop, server })
+    }
+}
+
+impl Site {
+    /// Starts publishing the node's changes to viewers.
+    fn start(data: PageData, exporter: Exporter, addr: SocketAddr) -> Result<Arc<Self>, String> {
+        let data = Arc::new(data);
+        let exporter = Arc::new(exporter);
+        let (sender, _) = broadcast::channel(BACKLOG);
+        let (page, policy) = page()?;
+        let site = Arc::new(Self {
+            data: Arc::clone(&data),
+            exporter: Arc::clone(&exporter),
+            changes: sender.downgrade(),
+            viewer_permits: Arc::new(Semaphore::new(MAX_VIEWERS)),
+            on_loopback: addr.ip().to_canonical().is_loopback(),
+            readiness: Readiness::new(data.node.clone()),
+            page,
+            policy,
+        });
+        tokio::spawn(async move { data.publish(exporter, sender).await });
+        Ok(site)
     }
 }
 
@@ -301,4 +309,57 @@ fn page() -> Result<(Bytes, HeaderValue), String> {
     );
     let policy = HeaderValue::from_str(&policy).map_err(|error| error.to_string())?;
     Ok((whole.into(), policy))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::BodyDataStream;
+    use memberlist::{Config, TransportConfig, TransportKind};
+    use serde_json::Value;
+
+    use super::*;
+
+    async fn open(site: &Arc<Site>) -> BodyDataStream {
+        let mut viewer =
+            events(State(Arc::clone(site))).await.into_response().into_body().into_data_stream();
+        assert_eq!(next(&mut viewer).await["missed"], 0);
+        viewer
+    }
+
+    /// Returns the data of the next snapshot or change.
+    async fn next(viewer: &mut BodyDataStream) -> Value {
+        let reading = async {
+            loop {
+                let message = viewer.next().await.unwrap().unwrap();
+                let message = str::from_utf8(&message).unwrap();
+                if !message.starts_with("event: stats") {
+                    let data = message.lines().find_map(|line| line.strip_prefix("data: "));
+                    return serde_json::from_str(data.unwrap()).unwrap();
+                }
+            }
+        };
+        timeout(Duration::from_secs(60), reading).await.expect("a message arrives")
+    }
+
+    #[tokio::test]
+    async fn a_viewer_that_falls_behind_gets_a_snapshot_instead_of_its_backlog() {
+        let addr = ([127, 0, 0, 1], 0).into();
+        let transport = AnyTransport::bind(&TransportConfig::new(TransportKind::Tcp, addr));
+        let node = Memberlist::start(transport.unwrap(), Config::lan("a")).await.unwrap();
+        let exporter = Exporter::new("a", "", Naming::Plain).unwrap();
+        let site = Site::start(PageData::new(node.clone(), String::new()), exporter, addr).unwrap();
+        let mut slow = open(&site).await;
+        let mut quick = open(&site).await;
+
+        for round in 1..=300 {
+            node.update_meta(format!("round {round}")).await.unwrap();
+            assert_eq!(next(&mut quick).await["meta"], format!("round {round}"));
+        }
+
+        let snapshot = next(&mut slow).await;
+        assert!(snapshot["missed"].as_u64() > Some(0), "{snapshot}");
+        assert_eq!(snapshot["members"][0]["meta"], "round 300");
+        node.update_meta("later").await.unwrap();
+        assert_eq!(next(&mut slow).await["meta"], "later");
+    }
 }

@@ -9,8 +9,9 @@ use memberlist::memory::LinkConfig;
 use memberlist::security::{Keyring, SecretKey};
 use memberlist_serf::wire::{KeyRequest, KeyResponse, Message, Query, QueryResponse, RelayHeader};
 use memberlist_serf::{KeyCommand, KeysError, Status};
+use tokio::time::{sleep, timeout};
 
-use crate::net::{Net, wait_for};
+use crate::net::{BOUND, Net, delayed, wait_for};
 
 fn key(byte: u8) -> SecretKey {
     SecretKey::from_bytes(&[byte; 32]).unwrap()
@@ -126,6 +127,62 @@ async fn a_checked_step_that_would_cut_off_a_member_is_not_taken() {
     );
 }
 
+/// Rotates a pool of two to key 2. As soon as `is_due` holds for the other member's keyring,
+/// `interfere` changes that keyring. Returns the error that stops the rotation.
+async fn disturb_rotation(
+    is_due: impl Fn(&Keyring) -> bool,
+    interfere: impl AsyncFnOnce(&Keyring),
+) -> KeysError {
+    let net = Net::new();
+    let [first, second] = net.pool_with(with_first_key).await;
+    net.0.set_default_link(delayed(20));
+    let ring = second.keyring().unwrap();
+    let interfering = async {
+        while !is_due(&ring) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        interfere(&ring).await;
+    };
+
+    let (rotated, interfered) =
+        tokio::join!(first.rotate_keys(key(2), false), timeout(BOUND, interfering));
+    interfered.unwrap();
+    assert!(first.keyring().unwrap().contains(&key(1).fingerprint()), "{rotated:?}");
+    rotated.unwrap_err()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_activates_no_key_after_a_concurrent_change() {
+    let new = key(2).fingerprint();
+    let is_installed = |ring: &Keyring| ring.contains(&new);
+
+    let error = disturb_rotation(is_installed, async |ring| {
+        ring.install(key(3)).unwrap();
+    });
+    assert!(matches!(error.await, KeysError::Unsettled));
+
+    let error = disturb_rotation(is_installed, async |ring| {
+        ring.remove(&new).unwrap();
+    });
+    assert!(matches!(error.await, KeysError::WouldCutOff { step: "activate", .. }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_keeps_a_key_that_was_in_use_before_or_after_its_pause() {
+    let old = key(1).fingerprint();
+    let new = key(2).fingerprint();
+    for primaries in [[old, new], [new, old]] {
+        let switch = async |ring: &Keyring| {
+            for primary in primaries {
+                ring.activate(&primary).unwrap();
+                sleep(Duration::from_millis(500)).await;
+            }
+        };
+        let error = disturb_rotation(|ring| ring.primary() == new, switch).await;
+        assert!(matches!(error, KeysError::WouldCutOff { step: "remove", .. }), "{error}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn two_rotations_at_once_cut_off_no_member() {
@@ -135,7 +192,7 @@ async fn two_rotations_at_once_cut_off_no_member() {
         let delay = Duration::from_millis(20);
         net.0.set_default_link(LinkConfig { delay, jitter: delay, ..LinkConfig::default() });
         let late = async {
-            tokio::time::sleep(gap).await;
+            sleep(gap).await;
             pool[3].rotate_keys(key(3), false).await
         };
         let ended = tokio::join!(pool[0].rotate_keys(key(2), false), late);
@@ -153,7 +210,7 @@ async fn no_key_is_activated_that_a_failing_member_lacks() {
     let [first, _second, third] = Net::new().pool_with(with_first_key).await;
     third.memberlist().shutdown().await;
     assert!(first.rotate_keys(key(2), false).await.is_err());
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_secs(60)).await;
     first.checked_keys(&KeyCommand::Install(key(2))).await.unwrap();
     let error = first.checked_keys(&KeyCommand::Use(key(2))).await.unwrap_err();
     assert!(

@@ -382,3 +382,24 @@ fn digests_agree_after_a_burst_of_updates_if_few_members_send_them() {
         assert_eq!(doubting.count(), 0, "{showing} show theirs");
     }
 }
+
+#[test]
+fn a_metadata_update_does_not_revive_the_confirmations_of_an_earlier_wait() {
+    let mut net = Net::complete(4, Config::lan(), false, 1);
+    let settles = |net: &mut Net| {
+        (0..100).any(|_| {
+            net.run(ms(10));
+            net.call(0, |machine, now| machine.check_settled(now))
+        })
+    };
+    net.run(secs(3));
+    assert!(settles(&mut net));
+
+    // Only one member can still confirm the view, and the earlier confirmations expire.
+    net.run(secs(2));
+    net.lose(|from, to, _| from > 1 || to > 1);
+    assert!(!net.call(0, |machine, now| machine.check_settled(now)));
+    net.call(0, |machine, now| machine.update_meta(vec![1].into(), now).unwrap());
+
+    assert!(!settles(&mut net));
+}
