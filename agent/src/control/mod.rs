@@ -110,6 +110,12 @@ impl Agent {
     async fn handle(&self, line: Line, output: &Output) -> Flow {
         let parsed = match line {
             Line::Text(line) => commands::parse(&line),
+            #[cfg(unix)]
+            Line::Unfinished => {
+                let text = "a command without a final line break was skipped";
+                output.send(Report::error(None, text)).await;
+                return Flow::Continue;
+            }
             Line::NotUtf8 => {
                 let text = "a line that is not UTF-8 was skipped";
                 output.send(Report::error(None, text)).await;

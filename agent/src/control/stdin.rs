@@ -30,6 +30,9 @@ pub(crate) enum Line {
     TooLong {
         limit: usize,
     },
+    /// A control client stopped sending in the middle of its command.
+    #[cfg(unix)]
+    Unfinished,
 }
 
 impl Line {

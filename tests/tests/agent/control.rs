@@ -189,7 +189,7 @@ fn a_command_that_is_cut_off_or_endless_is_not_executed() {
     cut.write_all(b"text\nmeta half of").unwrap();
     cut.shutdown(std::net::Shutdown::Write).unwrap();
     let text = answer(cut);
-    assert!(text.contains("was skipped"), "{text}");
+    assert!(text.contains("without a final line break was skipped"), "{text}");
     assert_eq!(a.ask("members", "members")["members"][0]["meta"], "old");
 
     let mut endless = connect();
