@@ -138,7 +138,7 @@ impl TlsConfig {
         let provider = provider();
         let revocations = Revocations::new(provider.signature_verification_algorithms.all);
         let verifier = ClusterVerifier::new(Roots::without_dates(roots), revocations, &provider)?;
-        Self::from_parts(names, chain, key, verifier)?.check_form()
+        Self::from_parts(names, chain, formats::modernize(key), verifier)?.check_form()
     }
 
     fn from_parts(
@@ -154,7 +154,7 @@ impl TlsConfig {
         };
 
         let provider = Arc::clone(verifier.provider());
-        put_own_certificate_first(&mut chain, &key, key_name, &provider)?;
+        put_own_certificate_first(&mut chain, &key, [cert_name, key_name], &provider)?;
         let own_name = chain.first().and_then(name_of);
         let secret = hmac_sha256(b"memberlist stateless reset", key.secret_der());
 

@@ -77,7 +77,12 @@ pub(crate) fn private_key(
             error => not_pem(what, &error),
         }),
     }?;
-    Ok(convert_legacy_ed25519(&key).unwrap_or(key))
+    Ok(modernize(key))
+}
+
+/// Returns the key in a form that both providers load.
+pub(crate) fn modernize(key: PrivateKeyDer<'static>) -> PrivateKeyDer<'static> {
+    convert_legacy_ed25519(&key).unwrap_or(key)
 }
 
 /// Converts an Ed25519 key from ring 0.16, which tagged its public key wrongly, to PKCS #8 v1.
@@ -136,7 +141,10 @@ fn not_pem(what: &str, error: &pem::Error) -> TlsError {
 mod tests {
     //! Certificate formats found in practice, generated with OpenSSL by `testdata/make`.
 
-    use crate::{TlsConfig, TlsError};
+    use rustls::RootCertStore;
+
+    use super::*;
+    use crate::TlsConfig;
 
     /// Joins the files whose names the string has.
     fn read(names: &str) -> Vec<u8> {
@@ -180,6 +188,23 @@ mod tests {
             let error = load(cert, key, "ca.pem").unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("Other"), "{cert}, {key}: {error}");
         }
+    }
+
+    #[test]
+    fn a_wrong_key_is_a_mismatch_whatever_form_the_certificate_has() {
+        for cert in ["explicit.pem", "compressed.pem", "ed25519.pem compressed.pem"] {
+            let error = load(cert, "node.key", "ca.pem").unwrap_err().to_string();
+            assert!(error.contains("does not belong"), "{cert}: {error}");
+        }
+    }
+
+    #[test]
+    fn from_der_accepts_a_legacy_ed25519_key() {
+        let certs = |name| CertificateDer::from_pem_slice(&read(name)).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certs("ca.pem")).unwrap();
+        let key = PrivateKeyDer::try_from(read("legacy_ed25519.key")).unwrap();
+        TlsConfig::from_der(vec![certs("ed25519.pem")], key, roots).unwrap();
     }
 
     #[test]

@@ -113,7 +113,7 @@ pub(crate) fn unsupported_form(error: &Error) -> Option<&'static str> {
 pub(crate) fn put_own_certificate_first(
     chain: &mut [CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
-    key_name: &str,
+    [cert_name, key_name]: [&str; 2],
     provider: &CryptoProvider,
 ) -> Result<(), TlsError> {
     let loaded = provider.key_provider.load_private_key(key.clone_key());
@@ -125,12 +125,15 @@ pub(crate) fn put_own_certificate_first(
     };
     if let Some(at) = chain.iter().position(matches) {
         chain[..=at].rotate_right(1);
-    } else if chain.iter().filter_map(|it| Certificate::parse(it)).any(|it| it.has_unusual_ec_key())
-    {
-        // aws-lc loads such a key, but encodes it differently, which would look like a mismatch.
-        let why = "it has explicit curve parameters or a compressed point; create a key with P-256 \
-                   or P-384 in the default form";
-        return Err(TlsError::Unsupported { what: key_name.to_owned(), why });
+        return Ok(());
+    }
+
+    // aws-lc loads such a key, but encodes it differently, which would look like a mismatch.
+    let mut certs = chain.iter().filter_map(|it| Certificate::parse(it));
+    if key.public_key().is_some_and(|public| certs.any(|it| it.has_in_unusual_form(&public))) {
+        let why = "its key has explicit curve parameters or a compressed point; create a key with \
+                   P-256 or P-384 in the default form";
+        return Err(TlsError::Unsupported { what: cert_name.to_owned(), why });
     }
     Ok(())
 }

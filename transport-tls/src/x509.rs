@@ -85,8 +85,9 @@ pub(crate) struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Returns whether the key is an EC key with explicit curve parameters or a compressed point.
-    pub(crate) fn has_unusual_ec_key(&self) -> bool {
+    /// Returns whether the certificate holds this EC public key, but with explicit curve parameters
+    /// or a compressed point.
+    pub(crate) fn has_in_unusual_form(&self, public_key: &[u8]) -> bool {
         const EC_PUBLIC_KEY: &[u8] = &[6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
         const NAMED_CURVE: u8 = 6;
         const UNCOMPRESSED: u8 = 4;
@@ -94,7 +95,10 @@ impl<'a> Certificate<'a> {
         let mut key = self.key;
         let curve = contents(&mut key).and_then(|algorithm| algorithm.strip_prefix(EC_PUBLIC_KEY));
         curve.zip(bits(&mut key)).is_some_and(|(curve, point)| {
-            !curve.starts_with(&[NAMED_CURVE]) || !point.starts_with(&[UNCOMPRESSED])
+            let is_usual = curve.starts_with(&[NAMED_CURVE]) && point.starts_with(&[UNCOMPRESSED]);
+            // Every form of a point continues with its x coordinate.
+            let x = point.get(1..=32);
+            !is_usual && public_key.windows(32).any(|part| Some(part) == x)
         })
     }
 
