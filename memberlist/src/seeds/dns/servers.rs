@@ -16,17 +16,25 @@ use super::search_list::SearchList;
 
 /// Caps concurrent queries, because a name may have a thousand SRV records.
 pub(super) const MAX_QUERIES: usize = 64;
+/// How often one server is asked the same question in a search.
+pub(super) const ATTEMPTS: usize = 3;
 pub(super) const NO_RECORDS: &str = "the name does not exist, or has no records of this type";
 
+pub(super) type Response<'a> = BoxFuture<'a, Result<Vec<RData>, NetError>>;
+
 pub(super) trait NameServer: Send + Sync {
-    /// Returns at least one record of this type for an absolute name.
-    fn query(&self, name: Name, kind: RecordType) -> BoxFuture<'_, Result<Vec<RData>, NetError>>;
+    /// Returns at least one record of this type for an absolute name. `attempt` is below
+    /// [`ATTEMPTS`].
+    fn query(&self, name: Name, kind: RecordType, attempt: usize) -> Response<'_>;
 }
 
-impl NameServer for TokioResolver {
-    fn query(&self, name: Name, kind: RecordType) -> BoxFuture<'_, Result<Vec<RData>, NetError>> {
+/// One resolver per attempt, because hickory doesn't send a query while an equal one is pending.
+struct Client(Vec<TokioResolver>);
+
+impl NameServer for Client {
+    fn query(&self, name: Name, kind: RecordType, attempt: usize) -> Response<'_> {
         Box::pin(async move {
-            let lookup = self.lookup(name, kind).await?;
+            let lookup = self.0[attempt].lookup(name, kind).await?;
             // The response also contains the aliases that led to the records.
             let records = lookup.answers().iter().filter(|record| record.record_type() == kind);
             let records: Vec<_> = records.map(|record| record.data.clone()).collect();
@@ -74,15 +82,18 @@ impl Servers {
     pub(super) fn clients(&self) -> Result<Vec<Box<dyn NameServer>>, String> {
         let mut clients: Vec<Box<dyn NameServer>> = Vec::new();
         for server in self.config.name_servers() {
-            let config = ResolverConfig::from_parts(None, Vec::new(), vec![server.clone()]);
-            let client =
-                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-                    .with_options(self.options.clone())
-                    .build()
-                    .map_err(|error| format!("could not create the resolver: {error}"))?;
-            clients.push(Box::new(client));
+            let resolvers: Result<_, _> = (0..ATTEMPTS).map(|_| self.resolver(server)).collect();
+            clients.push(Box::new(Client(resolvers?)));
         }
         Ok(clients)
+    }
+
+    fn resolver(&self, server: &NameServerConfig) -> Result<TokioResolver, String> {
+        let config = ResolverConfig::from_parts(None, Vec::new(), vec![server.clone()]);
+        TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
+            .with_options(self.options.clone())
+            .build()
+            .map_err(|error| format!("could not create the resolver: {error}"))
     }
 }
 
@@ -113,5 +124,38 @@ pub(super) fn describe(error: &NetError) -> String {
         Some(code) => format!("the name server answered with an error: {code}"),
         None if matches!(error, NetError::Timeout) => "no name server answered in time".to_owned(),
         None => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use futures_util::future::join_all;
+    use tokio::net::UdpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_retry_is_sent_while_the_first_attempt_is_pending() {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let servers = Servers::read(&[silent.local_addr().unwrap()], Duration::from_secs(120));
+        let clients = servers.unwrap().clients().unwrap();
+        let name = Name::from_str_relaxed("seed.example.").unwrap();
+        let attempts = (0..ATTEMPTS).map(|n| clients[0].query(name.clone(), RecordType::A, n));
+
+        // hickory's own retransmissions keep the query's ID.
+        let receiving = async {
+            let mut ids = BTreeSet::new();
+            let mut datagram = [0; 512];
+            while ids.len() < 2 {
+                silent.recv(&mut datagram).await.unwrap();
+                ids.insert([datagram[0], datagram[1]]);
+            }
+        };
+        tokio::select! {
+            () = receiving => {}
+            _ = join_all(attempts) => panic!("the attempts shared one query"),
+        }
     }
 }

@@ -17,7 +17,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::search_list::{Candidate, SearchList};
-use super::servers::{NameServer, is_unknown, response_code};
+use super::servers::{ATTEMPTS, NameServer, is_unknown, response_code};
 
 #[cfg(test)]
 mod tests;
@@ -85,8 +85,7 @@ impl Search {
         name: &Name,
         wanted: Wanted,
     ) -> BoxStream<'_, Result<Vec<RData>, NetError>> {
-        let servers = (0..self.servers.len()).collect();
-        let results = self.search(self.list.expand(name), servers, wanted).map(|result| {
+        let results = self.search_patiently(self.list.expand(name), wanted).map(|result| {
             let (first, pending) = match result {
                 Ok(Found { records, pending }) => (Ok(records), pending),
                 Err(error) => (Err(error), None),
@@ -95,6 +94,23 @@ impl Search {
             stream::iter([first]).chain(second.map(|result| result.map_err(|miss| miss.error)))
         });
         results.flatten_stream().boxed()
+    }
+
+    /// Repeats a search that timed out early. Each server only gets a share of the time, so a brief
+    /// outage of the only one that knows the name would otherwise fail the lookup.
+    async fn search_patiently(
+        &self,
+        names: Vec<Candidate>,
+        wanted: Wanted,
+    ) -> Result<Found<'_>, NetError> {
+        let started = Instant::now();
+        loop {
+            let servers = (0..self.servers.len()).collect();
+            match self.search(names.clone(), servers, wanted).await {
+                Err(NetError::Timeout) if started.elapsed() < self.timeout / 10 * 7 => {}
+                result => return result,
+            }
+        }
     }
 
     /// Tries the names, and starts a second search without the first server that stalls.
@@ -208,23 +224,31 @@ impl Search {
         })
     }
 
-    /// Asks one server, and retries once after a failure.
+    /// Asks one server, and retries after a failure or a quarter of the lookup's time. Earlier
+    /// attempts keep running, because the server may just be slow.
     async fn ask(
         &self,
         server: usize,
         name: &Name,
         kind: RecordType,
     ) -> Result<Vec<RData>, NetError> {
-        let query = || self.servers[server].query(name.clone(), kind);
         let started = Instant::now();
-        let failure = match timeout(self.query_timeout(), query()).await {
-            Ok(Err(error)) if !is_unknown(&error) => error,
-            Ok(response) => return response,
-            Err(_) => return Err(NetError::Timeout),
-        };
-        match timeout(self.query_timeout().saturating_sub(started.elapsed()), query()).await {
-            Ok(Err(NetError::Timeout)) | Err(_) => Err(failure),
-            Ok(response) => response,
+        let mut attempts = (0..ATTEMPTS).map(|n| self.servers[server].query(name.clone(), kind, n));
+        let mut running = FuturesUnordered::new();
+        let mut failure = NetError::Timeout;
+        loop {
+            let left = self.query_timeout().saturating_sub(started.elapsed());
+            if left.is_zero() {
+                return Err(failure);
+            }
+
+            running.extend(attempts.next());
+            match timeout(left.min(self.timeout / 4), running.next()).await {
+                Ok(Some(Err(NetError::Timeout))) | Err(_) => {}
+                Ok(Some(Err(error))) if !is_unknown(&error) => failure = error,
+                Ok(Some(response)) => return response,
+                Ok(None) => return Err(failure),
+            }
         }
     }
 

@@ -6,22 +6,30 @@ use hickory_resolver::proto::rr::rdata::TXT;
 use tokio::time::sleep;
 
 use super::*;
+use crate::seeds::dns::servers::Response;
 
 /// A server that follows rules such as `seeds.x/A=found@200`: the name and optionally the record
 /// type, the response, and optionally its delay in milliseconds. The first match applies, `*`
-/// matches any name, and names without a rule don't exist.
+/// matches any name, and names without a rule don't exist. A rule that ends in `<900` only applies
+/// during the first 900 ms.
 struct Scripted {
     number: usize,
+    started: Instant,
     rules: &'static str,
     asked: Arc<Mutex<Vec<String>>>,
 }
 
 impl NameServer for Scripted {
-    fn query(&self, name: Name, kind: RecordType) -> BoxFuture<'_, Result<Vec<RData>, NetError>> {
+    fn query(&self, name: Name, kind: RecordType, _: usize) -> Response<'_> {
         assert!(name.is_fqdn());
         let name = name.to_utf8().trim_end_matches('.').to_owned();
         let keys = [format!("{name}/{kind}"), format!("*/{kind}"), name.clone(), "*".to_owned()];
-        let mut rules = self.rules.split_whitespace().filter_map(|rule| rule.split_once('='));
+        let current = self.rules.split_whitespace().filter_map(|rule| match rule.split_once('<') {
+            Some((_, end)) if self.started.elapsed().as_millis() >= end.parse().unwrap() => None,
+            Some((rule, _)) => Some(rule),
+            None => Some(rule),
+        });
+        let mut rules = current.filter_map(|rule| rule.split_once('='));
         let rule = rules.find(|(key, _)| keys.iter().any(|it| it == key));
         let response = rule.map_or("nxdomain", |(_, response)| response);
         let (response, delay) = response.split_once('@').unwrap_or((response, "0"));
@@ -63,7 +71,7 @@ async fn look_up(name: &str, wanted: Wanted, servers: &[&'static str]) -> Outcom
     let config = ResolverConfig::from_parts(None, ["x", "y", "z"].map(parse).into(), Vec::new());
     let asked = Arc::new(Mutex::new(Vec::new()));
     let scripted = |(number, &rules)| -> Box<dyn NameServer> {
-        Box::new(Scripted { number, rules, asked: Arc::clone(&asked) })
+        Box::new(Scripted { number, started: Instant::now(), rules, asked: Arc::clone(&asked) })
     };
     let search = Search {
         servers: servers.iter().enumerate().map(scripted).collect(),
@@ -175,4 +183,30 @@ async fn a_dead_server_delays_a_lookup_only_once() {
 async fn a_fallback_server_cannot_hide_a_name_from_a_slow_one() {
     check(&["seeds.y=found@1500 *=nxdomain@1500", ""], "0:seeds.y", 3000).await;
     check(&["seeds.x=silent seeds.y=found", ""], "0:seeds.y", 3750).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_gets_three_attempts() {
+    check(&["*=silent<1000 *=found"], "0:seeds.x", 2500).await;
+    check(&["*=silent<1000 *=found", ""], "0:seeds.x", 2500).await;
+    check(&["*=silent<4900 *=found"], "0:seeds.x", 5000).await;
+    check(&["*=servfail@10<20 *=found"], "0:seeds.x", 20).await;
+
+    let outcome = look_up("seeds.", Wanted::Services, &["*=servfail"]).await;
+    assert_eq!(outcome.asked.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_half_the_timeout_fails_no_lookup() {
+    const RETURNING: &str = "*=silent<4900 seeds.x=found";
+    for servers in [&[RETURNING][..], &[RETURNING, ""], &[RETURNING, "", ""]] {
+        for name in ["seeds", "seeds.x."] {
+            let outcome = look_up(name, Wanted::Services, servers).await;
+            assert_eq!(outcome.found, "0:seeds.x/SRV", "{name} with {servers:?}");
+        }
+    }
+
+    let outcome = look_up("seeds.", Wanted::Services, &["*=silent", ""]).await;
+    assert!(matches!(outcome.error, Some(NetError::Timeout)));
+    assert_eq!(outcome.millis, 7500);
 }
