@@ -111,8 +111,7 @@ impl Lookup {
     }
 
     fn search(&self, servers: &Servers) -> Result<Search, String> {
-        let timeout = self.settings.timeout;
-        Ok(Search { servers: servers.clients()?, list: servers.search_list(), timeout })
+        Ok(Search::new(servers.clients()?, servers.search_list(), self.settings.timeout))
     }
 
     fn no_answer(&self) -> String {

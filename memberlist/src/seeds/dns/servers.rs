@@ -16,7 +16,7 @@ use super::search_list::SearchList;
 
 /// Caps concurrent queries, because a name may have a thousand SRV records.
 pub(super) const MAX_QUERIES: usize = 64;
-/// How often one server is asked the same question in a search.
+/// The maximum number of attempts per query and server.
 pub(super) const ATTEMPTS: usize = 3;
 pub(super) const NO_RECORDS: &str = "the name does not exist, or has no records of this type";
 

@@ -22,7 +22,7 @@ use futures_util::{FutureExt, StreamExt};
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::search_list::{Candidate, SearchList};
@@ -35,6 +35,9 @@ const MIN_GRACE: Duration = Duration::from_millis(500);
 /// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
 /// records.
 const NXDOMAIN_GRACE: Duration = Duration::from_millis(50);
+/// How many queries may retry while an earlier attempt is pending. Each attempt holds up to three
+/// sockets, so hundreds of unanswered SRV targets could otherwise exhaust the file descriptors.
+const MAX_OVERLAPS: usize = 8;
 
 /// Returns how long to wait for further responses, given how long the first one took.
 pub(super) fn grace(first_response: Duration) -> Duration {
@@ -70,13 +73,22 @@ struct Stall {
 }
 
 pub(super) struct Search {
-    pub(super) servers: Vec<Box<dyn NameServer>>,
-    pub(super) list: SearchList,
+    servers: Vec<Box<dyn NameServer>>,
+    list: SearchList,
     /// The timeout for the whole lookup, which the caller enforces.
     pub(super) timeout: Duration,
+    overlaps: Semaphore,
 }
 
 impl Search {
+    pub(super) fn new(
+        servers: Vec<Box<dyn NameServer>>,
+        list: SearchList,
+        timeout: Duration,
+    ) -> Self {
+        Self { servers, list, timeout, overlaps: Semaphore::new(MAX_OVERLAPS) }
+    }
+
     /// Yields the records of the first name that has any, or else the most important error.
     ///
     /// A and AAAA records are separate items, so the caller decides how long to wait for both.
@@ -85,7 +97,8 @@ impl Search {
         name: &Name,
         wanted: Wanted,
     ) -> BoxStream<'_, Result<Vec<RData>, NetError>> {
-        let results = self.search_patiently(self.list.expand(name), wanted).map(|result| {
+        let servers = (0..self.servers.len()).collect();
+        let results = self.search(self.list.expand(name), servers, wanted).map(|result| {
             let (first, pending) = match result {
                 Ok(Found { records, pending }) => (Ok(records), pending),
                 Err(error) => (Err(error), None),
@@ -94,23 +107,6 @@ impl Search {
             stream::iter([first]).chain(second.map(|result| result.map_err(|miss| miss.error)))
         });
         results.flatten_stream().boxed()
-    }
-
-    /// Repeats a search that timed out early. Each server only gets a share of the time, so a brief
-    /// outage of the only one that knows the name would otherwise fail the lookup.
-    async fn search_patiently(
-        &self,
-        names: Vec<Candidate>,
-        wanted: Wanted,
-    ) -> Result<Found<'_>, NetError> {
-        let started = Instant::now();
-        loop {
-            let servers = (0..self.servers.len()).collect();
-            match self.search(names.clone(), servers, wanted).await {
-                Err(NetError::Timeout) if started.elapsed() < self.timeout / 10 * 7 => {}
-                result => return result,
-            }
-        }
     }
 
     /// Tries the names, and starts a second search without the first server that stalls.
@@ -196,10 +192,14 @@ impl Search {
         let name = name.clone();
         let servers = servers.to_vec();
         Box::pin(async move {
+            let started = Instant::now();
             let mut failure = None;
             let mut allows_next_suffix = false;
             for server in servers {
-                let mut response = pin!(self.ask(server, &name, kind));
+                // Even after a silent server, the next one gets enough time to deny the name.
+                let left = self.name_timeout().saturating_sub(started.elapsed());
+                let limit = left.max(self.max_silence());
+                let mut response = pin!(self.ask(server, &name, kind, limit));
                 let response = match timeout(self.max_silence(), &mut response).await {
                     Ok(response) => response,
                     Err(_) => {
@@ -231,18 +231,26 @@ impl Search {
         server: usize,
         name: &Name,
         kind: RecordType,
+        limit: Duration,
     ) -> Result<Vec<RData>, NetError> {
         let started = Instant::now();
         let mut attempts = (0..ATTEMPTS).map(|n| self.servers[server].query(name.clone(), kind, n));
         let mut running = FuturesUnordered::new();
+        let mut overlap = None;
         let mut failure = NetError::Timeout;
         loop {
-            let left = self.query_timeout().saturating_sub(started.elapsed());
+            let left = limit.saturating_sub(started.elapsed());
             if left.is_zero() {
                 return Err(failure);
             }
 
-            running.extend(attempts.next());
+            if !running.is_empty() && overlap.is_none() {
+                overlap = self.overlaps.try_acquire().ok();
+            }
+            if running.is_empty() || overlap.is_some() {
+                running.extend(attempts.next());
+            }
+
             match timeout(left.min(self.timeout / 4), running.next()).await {
                 Ok(Some(Err(NetError::Timeout))) | Err(_) => {}
                 Ok(Some(Err(error))) if !is_unknown(&error) => failure = error,
@@ -252,10 +260,10 @@ impl Search {
         }
     }
 
-    /// Returns how long one server may take. Even if three servers time out on a suffix, a quarter
-    /// of the lookup's time is left for the name as given.
-    fn query_timeout(&self) -> Duration {
-        self.timeout / 4 * 3 / self.server_count().clamp(1, 3)
+    /// Returns how long the servers may take for one name. The rest of the lookup's time is left
+    /// for the name as given.
+    fn name_timeout(&self) -> Duration {
+        self.timeout / 4 * 3
     }
 
     /// Returns how long a dead server delays a lookup: 1 s with two servers and the default

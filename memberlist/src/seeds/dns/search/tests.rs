@@ -65,20 +65,23 @@ struct Outcome {
     asked: Vec<String>,
 }
 
-/// Looks up a name with `search x y z` and the default timeout.
-async fn look_up(name: &str, wanted: Wanted, servers: &[&'static str]) -> Outcome {
-    let parse = |text: &str| Name::from_str_relaxed(text).unwrap();
+fn parse(name: &str) -> Name {
+    Name::from_str_relaxed(name).unwrap()
+}
+
+/// Returns a search with `search x y z` and the default timeout, and the log of its queries.
+fn scripted_search(servers: &[&'static str]) -> (Search, Arc<Mutex<Vec<String>>>) {
     let config = ResolverConfig::from_parts(None, ["x", "y", "z"].map(parse).into(), Vec::new());
     let asked = Arc::new(Mutex::new(Vec::new()));
     let scripted = |(number, &rules)| -> Box<dyn NameServer> {
         Box::new(Scripted { number, started: Instant::now(), rules, asked: Arc::clone(&asked) })
     };
-    let search = Search {
-        servers: servers.iter().enumerate().map(scripted).collect(),
-        list: SearchList::new(&config, 1),
-        timeout: Duration::from_secs(10),
-    };
+    let servers = servers.iter().enumerate().map(scripted).collect();
+    (Search::new(servers, SearchList::new(&config, 1), Duration::from_secs(10)), asked)
+}
 
+async fn look_up(name: &str, wanted: Wanted, servers: &[&'static str]) -> Outcome {
+    let (search, asked) = scripted_search(servers);
     let started = Instant::now();
     let mut results = search.records(&parse(name), wanted);
     let first = results.next().await.unwrap();
@@ -145,8 +148,8 @@ async fn a_denial_is_not_repeated_to_the_next_server() {
 async fn a_timeout_or_refusal_skips_to_the_name_as_given() {
     const SILENT: &str = "seeds.x=silent *=found";
     check(&[SILENT], "0:seeds", 7500).await;
-    check(&[SILENT, "*=silent"], "0:seeds", 7500).await;
-    check(&[SILENT, SILENT], "1:seeds", 4750).await;
+    check(&[SILENT, "*=silent"], "0:seeds", 8500).await;
+    check(&[SILENT, SILENT], "0:seeds", 8500).await;
     check(&["seeds.x=refused *=found"], "0:seeds", 0).await;
 
     let outcome = look_up("seeds", Wanted::Addresses, &["seeds.x/A=silent seeds.y=found"]).await;
@@ -182,7 +185,7 @@ async fn a_dead_server_delays_a_lookup_only_once() {
 #[tokio::test(start_paused = true)]
 async fn a_fallback_server_cannot_hide_a_name_from_a_slow_one() {
     check(&["seeds.y=found@1500 *=nxdomain@1500", ""], "0:seeds.y", 3000).await;
-    check(&["seeds.x=silent seeds.y=found", ""], "0:seeds.y", 3750).await;
+    check(&["seeds.x=silent seeds.y=found", ""], "0:seeds.y", 7500).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -199,14 +202,31 @@ async fn a_server_gets_three_attempts() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_of_half_the_timeout_fails_no_lookup() {
     const RETURNING: &str = "*=silent<4900 seeds.x=found";
-    for servers in [&[RETURNING][..], &[RETURNING, ""], &[RETURNING, "", ""]] {
+    for servers in [
+        &[RETURNING][..],
+        &[RETURNING, ""],
+        &[RETURNING, "", ""],
+        &[RETURNING, "*=silent", "*=silent"],
+        &["*=silent", RETURNING],
+        &["*=refused", RETURNING, ""],
+        &["*=servfail", RETURNING],
+    ] {
         for name in ["seeds", "seeds.x."] {
             let outcome = look_up(name, Wanted::Services, servers).await;
-            assert_eq!(outcome.found, "0:seeds.x/SRV", "{name} with {servers:?}");
+            assert!(outcome.found.ends_with(":seeds.x/SRV"), "{name} with {servers:?}");
+            assert!(outcome.millis <= 6000, "{name} with {servers:?}");
         }
     }
 
     let outcome = look_up("seeds.", Wanted::Services, &["*=silent", ""]).await;
     assert!(matches!(outcome.error, Some(NetError::Timeout)));
     assert_eq!(outcome.millis, 7500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_few_queries_have_overlapping_attempts() {
+    let (search, asked) = scripted_search(&["*=silent"]);
+    let lookups = (0..30).map(|_| search.records(&parse("seeds."), Wanted::Services));
+    assert_eq!(stream::select_all(lookups).count().await, 30);
+    assert_eq!(asked.lock().unwrap().len(), 30 + 8 * 2);
 }
