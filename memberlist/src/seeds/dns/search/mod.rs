@@ -159,8 +159,8 @@ impl Search {
                     query.await.map(|records| Found { records, pending: None })
                 }
                 Wanted::Addresses => {
-                    let v4 = self.query(name, RecordType::A, servers, report);
-                    let v6 = self.query(name, RecordType::AAAA, servers, |_| {});
+                    let v4 = self.query(name, RecordType::A, servers, report.clone());
+                    let v6 = self.query(name, RecordType::AAAA, servers, report);
                     either_version(v4, v6, &mut late).await
                 }
             };
@@ -225,7 +225,7 @@ impl Search {
     }
 
     /// Asks one server, and retries after a failure or a quarter of the lookup's time. Earlier
-    /// attempts keep running, because the server may just be slow.
+    /// attempts keep running within [`MAX_OVERLAPS`], because the server may just be slow.
     async fn ask(
         &self,
         server: usize,
@@ -247,8 +247,11 @@ impl Search {
             if !running.is_empty() && overlap.is_none() {
                 overlap = self.overlaps.try_acquire().ok();
             }
-            if running.is_empty() || overlap.is_some() {
-                running.extend(attempts.next());
+            if let Some(attempt) = attempts.next() {
+                if overlap.is_none() {
+                    running.clear();
+                }
+                running.push(attempt);
             }
 
             match timeout(left.min(self.timeout / 4), running.next()).await {
@@ -260,8 +263,8 @@ impl Search {
         }
     }
 
-    /// Returns how long the servers may take for one name. The rest of the lookup's time is left
-    /// for the name as given.
+    /// Returns how long the servers may take for one name, plus `max_silence` for each that comes
+    /// after the deadline. This still leaves some of the lookup's time for the name as given.
     fn name_timeout(&self) -> Duration {
         self.timeout / 4 * 3
     }

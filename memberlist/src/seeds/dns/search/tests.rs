@@ -224,9 +224,19 @@ async fn an_outage_of_half_the_timeout_fails_no_lookup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_few_queries_have_overlapping_attempts() {
-    let (search, asked) = scripted_search(&["*=silent"]);
-    let lookups = (0..30).map(|_| search.records(&parse("seeds."), Wanted::Services));
-    assert_eq!(stream::select_all(lookups).count().await, 30);
-    assert_eq!(asked.lock().unwrap().len(), 30 + 8 * 2);
+async fn every_query_is_retried_but_only_a_few_keep_their_earlier_attempts() {
+    // With the slow server, eight queries keep their first attempt, and eight more their second.
+    for (rules, expected) in [("*=silent<4900 *=found", 30), ("*=found@3000", 16)] {
+        let (search, _) = scripted_search(&[rules]);
+        let lookups = (0..30).map(|_| search.records(&parse("seeds."), Wanted::Services));
+        let results: Vec<_> = stream::select_all(lookups).collect().await;
+        assert_eq!(results.iter().flatten().count(), expected, "{rules}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_server_finds_an_ipv6_address_that_the_first_one_drops() {
+    let servers = ["*/A=nodata */AAAA=silent", "*/A=nodata */AAAA=found"];
+    let outcome = look_up("seeds.", Wanted::Addresses, &servers).await;
+    assert_eq!((outcome.found.as_str(), outcome.millis), ("1:seeds/AAAA", 1000));
 }
