@@ -26,7 +26,8 @@ use std::time::Duration;
 ///
 /// Unlike glibc, the node also continues with the next server once one has been silent for 1 s (by
 /// default, with two servers). That server may then find the name under a later suffix before the
-/// slow one responds, so write a seed in full if it exists under several suffixes.
+/// slow one responds, so write a seed in full if it exists under several suffixes. If a server only
+/// ignores IPv6 queries, the next one gets them after three quarters of the timeout.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the

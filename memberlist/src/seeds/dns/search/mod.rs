@@ -159,8 +159,10 @@ impl Search {
                     query.await.map(|records| Found { records, pending: None })
                 }
                 Wanted::Addresses => {
-                    let v4 = self.query(name, RecordType::A, servers, report.clone());
-                    let v6 = self.query(name, RecordType::AAAA, servers, report);
+                    let v4 = self.query(name, RecordType::A, servers, report);
+                    // A backup search would repeat the A query, and could overrule this server's
+                    // denial with another cluster's address.
+                    let v6 = self.query(name, RecordType::AAAA, servers, |_| {});
                     either_version(v4, v6, &mut late).await
                 }
             };

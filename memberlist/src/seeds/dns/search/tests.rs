@@ -235,8 +235,13 @@ async fn every_query_is_retried_but_only_a_few_keep_their_earlier_attempts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_server_finds_an_ipv6_address_that_the_first_one_drops() {
-    let servers = ["*/A=nodata */AAAA=silent", "*/A=nodata */AAAA=found"];
-    let outcome = look_up("seeds.", Wanted::Addresses, &servers).await;
-    assert_eq!((outcome.found.as_str(), outcome.millis), ("1:seeds/AAAA", 1000));
+async fn a_silent_aaaa_query_does_not_let_the_next_server_overrule_the_a_response() {
+    for (first, second, found) in [
+        ("*/A=nodata */AAAA=found@1500", "*/A=found", "0:seeds/AAAA"),
+        ("*/AAAA=silent", "*/A=found", ""),
+        ("*/A=nodata */AAAA=silent", "*=found", "1:seeds/AAAA"),
+    ] {
+        let outcome = look_up("seeds.", Wanted::Addresses, &[first, second]).await;
+        assert_eq!(outcome.found, found, "{first}");
+    }
 }
