@@ -138,10 +138,10 @@ async fn disturb_rotation(
     net.0.set_default_link(delayed(20));
     let ring = second.keyring().unwrap();
     let interfering = async {
-        while !is_due(&ring) {
+        while !is_due(ring) {
             sleep(Duration::from_millis(1)).await;
         }
-        interfere(&ring).await;
+        interfere(ring).await;
     };
 
     let (rotated, interfered) =
