@@ -27,7 +27,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::time::{Instant, timeout};
 
 use self::search::{Search, Wanted, grace};
-use self::servers::{MAX_QUERIES, NO_RECORDS, Servers, describe, is_unknown};
+use self::servers::{NO_RECORDS, Servers, describe, is_unknown};
 use self::settings::Dns;
 use crate::seeds::target::{Target, Weighted};
 use crate::seeds::{detached, system};
@@ -50,7 +50,7 @@ impl Lookup {
     /// Looks up SRV records, and groups their targets by priority, preferred first.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
         let search = self.search(&self.sources().await?.servers?)?;
-        let mut results = search.records(&parse_name(host)?, Wanted::Services);
+        let mut results = search.records(&parse_name(host)?, Wanted::Only(RecordType::SRV));
         let Ok(Some(result)) = timeout(self.settings.timeout, results.next()).await else {
             return Err(self.no_answer());
         };
@@ -169,14 +169,13 @@ impl Answers {
             match parse_name(&target.host) {
                 Ok(name) => {
                     let results = search.records(&name, Wanted::Addresses);
-                    lookups.push(results.map(move |result| (result, target)).boxed());
+                    lookups.push(results.map(move |result| (result, target)));
                 }
                 Err(error) => self.error = Some(error),
             }
         }
 
-        // Each lookup runs an A and an AAAA query.
-        let mut running = stream::iter(lookups).flatten_unordered(MAX_QUERIES / 2);
+        let mut running = stream::select_all(lookups);
         let started = Instant::now();
         let mut max_gap = None;
         loop {

@@ -27,12 +27,12 @@ use std::time::Duration;
 /// Unlike glibc, the node also continues with the next server once one has been silent for 1 s (by
 /// default, with two servers). That server may then find the name under a later suffix before the
 /// slow one responds, so write a seed in full if it exists under several suffixes. If a server only
-/// ignores IPv6 queries, the next one gets them after three quarters of the timeout.
+/// ignores IPv6 queries, the next one gets them once no suffix has yielded an IPv4 address.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
-/// first answer took if that is longer. If a name exists but has no IPv4 address, the node waits
-/// just as long for the IPv6 response before it tries the next suffix.
+/// first answer took if that is longer. An IPv6 address that arrives meanwhile for an earlier
+/// suffix takes precedence.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

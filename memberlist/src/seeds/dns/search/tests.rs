@@ -1,3 +1,4 @@
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 
 use hickory_resolver::config::ResolverConfig;
@@ -6,7 +7,11 @@ use hickory_resolver::proto::rr::rdata::TXT;
 use tokio::time::sleep;
 
 use super::*;
-use crate::seeds::dns::servers::Response;
+use crate::seeds::dns::Answers;
+use crate::seeds::dns::servers::{Response, is_unknown};
+use crate::seeds::target::Target;
+
+const SERVICES: Wanted = Wanted::Only(RecordType::SRV);
 
 /// A server that follows rules such as `seeds.x/A=found@200`: the name and optionally the record
 /// type, the response, and optionally its delay in milliseconds. The first match applies, `*`
@@ -44,6 +49,7 @@ impl NameServer for Scripted {
                         TXT::try_new([label.into_bytes()].into_iter()).unwrap(),
                     )]);
                 }
+                "address" => return Ok(vec![RData::A(Ipv4Addr::LOCALHOST.into())]),
                 "silent" => return std::future::pending().await,
                 "nxdomain" => ResponseCode::NXDomain,
                 "nodata" => ResponseCode::NoError,
@@ -95,7 +101,7 @@ async fn look_up(name: &str, wanted: Wanted, servers: &[&'static str]) -> Outcom
 
 /// Checks what `seeds` resolves to and when, for both addresses and services.
 async fn check(servers: &[&'static str], source: &str, millis: u128) {
-    let service = look_up("seeds", Wanted::Services, servers).await;
+    let service = look_up("seeds", SERVICES, servers).await;
     assert_eq!((service.found, service.millis), (format!("{source}/SRV"), millis), "{servers:?}");
 
     let host = look_up("seeds", Wanted::Addresses, servers).await;
@@ -119,6 +125,7 @@ async fn both_ip_versions_come_from_the_same_name() {
         ("seeds.x/A=found@5000 seeds.y=found", "0:seeds.x/A"),
         ("seeds.x/AAAA=found@1500 seeds.x/A=nodata@800 seeds.y=found", "0:seeds.x/AAAA"),
         ("seeds.x/A=found seeds.x/AAAA=found@100", "0:seeds.x/A 0:seeds.x/AAAA"),
+        ("seeds.x/AAAA=found@2010 */AAAA=found@2000 *=nodata", "0:seeds.x/AAAA"),
     ] {
         assert_eq!(look_up("seeds", Wanted::Addresses, &[rules]).await.found, expected, "{rules}");
     }
@@ -133,7 +140,7 @@ async fn servfail_tries_the_next_server_and_then_the_next_suffix() {
     check(&["seeds.x=servfail@3000 seeds.y=found"], "0:seeds.y", 6000).await;
     check(&["seeds.x=servfail@4000 seeds.y=found"], "0:seeds.y", 7500).await;
 
-    let outcome = look_up("seeds", Wanted::Services, &["seeds.x=servfail"]).await;
+    let outcome = look_up("seeds", SERVICES, &["seeds.x=servfail"]).await;
     assert_eq!(response_code(&outcome.error.unwrap()), Some(ResponseCode::ServFail));
 }
 
@@ -159,20 +166,85 @@ async fn a_timeout_or_refusal_skips_to_the_name_as_given() {
 #[tokio::test(start_paused = true)]
 async fn a_failure_of_the_name_as_given_does_not_skip_the_suffixes() {
     for rules in ["a.b=silent *=found", "a.b=refused *=found"] {
-        assert_eq!(look_up("a.b", Wanted::Services, &[rules]).await.found, "0:a.b.x/SRV");
+        assert_eq!(look_up("a.b", SERVICES, &[rules]).await.found, "0:a.b.x/SRV");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_aaaa_query_only_delays_the_next_suffix() {
+async fn a_silent_aaaa_query_only_delays_a_later_suffix() {
     for (rules, found, millis) in [
-        ("*/AAAA=silent seeds=found", "0:seeds/A", 150),
+        ("*/AAAA=silent seeds=found", "0:seeds/A", 500),
         ("*/AAAA=silent seeds.x=nodata seeds.y=found", "0:seeds.y/A", 500),
+        ("*/AAAA=silent seeds=found *=nodata", "0:seeds/A", 500),
+        ("*/AAAA=silent seeds=found@400 *=nodata@400", "0:seeds/A", 3200),
+        ("seeds.x/AAAA=silent seeds.y=found", "0:seeds.y/A 0:seeds.y/AAAA", 50),
+        ("seeds.x/AAAA=silent seeds.y/AAAA=found@100 *=nodata", "0:seeds.y/AAAA", 600),
         ("seeds.x/AAAA=found@2000", "0:seeds.x/AAAA", 2000),
+        ("seeds.x/AAAA=found@100 seeds.y=silent", "0:seeds.x/AAAA", 100),
     ] {
         let outcome = look_up("seeds", Wanted::Addresses, &[rules]).await;
         assert_eq!((outcome.found.as_str(), outcome.millis), (found, millis), "{rules}");
     }
+}
+
+/// Returns how many addresses a lookup of these hosts yields, and when it ends.
+async fn addresses(hosts: &[String], rules: &'static str) -> (usize, u128) {
+    let (search, _) = scripted_search(&[rules]);
+    let target = |host: &String| Target { host: host.clone(), port: 1, weight: 0 };
+    let targets: Vec<_> = hosts.iter().map(target).collect();
+    let started = Instant::now();
+    let mut answers = Answers::default();
+    answers.query(&search, &targets.iter().collect::<Vec<_>>()).await;
+    (answers.found.len(), started.elapsed().as_millis())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_waits_only_once_for_silent_aaaa_queries() {
+    for rules in [
+        "*/AAAA=silent *=address",
+        "*/AAAA=silent seeds=address",
+        "*/AAAA=silent seeds=address *=nodata",
+    ] {
+        assert_eq!(addresses(&["seeds".to_owned()], rules).await, (1, 500), "{rules}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_address_is_not_held_back_until_the_lookup_times_out() {
+    let rules = "*/AAAA=silent seeds=address@2000 *=nodata@2000";
+    assert_eq!(addresses(&["seeds".to_owned()], rules).await, (1, 9000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_service_uses_every_query_slot() {
+    let hosts: Vec<_> = (0..300).map(|n| format!("node{n}.")).collect();
+    // The last slot is too few for a target's two queries.
+    assert_eq!(addresses(&hosts, "*/AAAA=silent *=address").await, (MAX_QUERIES - 1, 500));
+    assert_eq!(addresses(&hosts, "*=address@100").await, (600, 1000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_server_gets_the_aaaa_queries_that_the_first_one_drops() {
+    const DROPS: &str = "*/AAAA=silent *=nodata";
+    for (servers, found, millis) in [
+        (&[DROPS, "seeds.x=found"][..], "1:seeds.x/AAAA", 1000),
+        (&[DROPS, "seeds=found"], "1:seeds/AAAA", 1000),
+        (&[DROPS, "seeds.y=found@100 seeds.z=found"], "1:seeds.y/AAAA", 1100),
+        (&[DROPS, DROPS, "seeds.y=found"], "2:seeds.y/AAAA", 1334),
+    ] {
+        let outcome = look_up("seeds", Wanted::Addresses, servers).await;
+        assert_eq!((outcome.found.as_str(), outcome.millis), (found, millis), "{servers:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_server_gets_no_aaaa_query_while_an_a_query_may_succeed() {
+    let first = "*/AAAA=silent seeds.z=found@600 *=nodata@600";
+    let outcome = look_up("seeds", Wanted::Addresses, &[first, "*=found"]).await;
+    assert!(outcome.found.starts_with("0:seeds.z/A"), "{}", outcome.found);
+
+    let outcome = look_up("seeds", Wanted::Addresses, &["*=silent", "*=found@10"]).await;
+    assert_eq!(outcome.found, "1:seeds.x/A 1:seeds.x/AAAA");
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,7 +267,7 @@ async fn a_server_gets_three_attempts() {
     check(&["*=silent<4900 *=found"], "0:seeds.x", 5000).await;
     check(&["*=servfail@10<20 *=found"], "0:seeds.x", 20).await;
 
-    let outcome = look_up("seeds.", Wanted::Services, &["*=servfail"]).await;
+    let outcome = look_up("seeds.", SERVICES, &["*=servfail"]).await;
     assert_eq!(outcome.asked.len(), 3);
 }
 
@@ -212,13 +284,13 @@ async fn an_outage_of_half_the_timeout_fails_no_lookup() {
         &["*=servfail", RETURNING],
     ] {
         for name in ["seeds", "seeds.x."] {
-            let outcome = look_up(name, Wanted::Services, servers).await;
+            let outcome = look_up(name, SERVICES, servers).await;
             assert!(outcome.found.ends_with(":seeds.x/SRV"), "{name} with {servers:?}");
             assert!(outcome.millis <= 6000, "{name} with {servers:?}");
         }
     }
 
-    let outcome = look_up("seeds.", Wanted::Services, &["*=silent", ""]).await;
+    let outcome = look_up("seeds.", SERVICES, &["*=silent", ""]).await;
     assert!(matches!(outcome.error, Some(NetError::Timeout)));
     assert_eq!(outcome.millis, 7500);
 }
@@ -228,7 +300,7 @@ async fn every_query_is_retried_but_only_a_few_keep_their_earlier_attempts() {
     // With the slow server, eight queries keep their first attempt, and eight more their second.
     for (rules, expected) in [("*=silent<4900 *=found", 30), ("*=found@3000", 16)] {
         let (search, _) = scripted_search(&[rules]);
-        let lookups = (0..30).map(|_| search.records(&parse("seeds."), Wanted::Services));
+        let lookups = (0..30).map(|_| search.records(&parse("seeds."), SERVICES));
         let results: Vec<_> = stream::select_all(lookups).collect().await;
         assert_eq!(results.iter().flatten().count(), expected, "{rules}");
     }
