@@ -507,6 +507,24 @@ async fn a_rejected_joiner_warns_at_once_whatever_its_other_seeds_do() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_seed_that_has_left_is_a_finding_at_once_but_a_warning_only_if_the_others_fail_too() {
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let leaving = cluster.start_at(addr(1), Builder::new(Config::wan("seed"))).await;
+    leaving.leave(Duration::from_secs(5)).await.unwrap();
+    cluster.network().partition(&[addr(0)], &[addr(2)]);
+    let node = start_with_seeds(&cluster, Config::wan("a"), &[1, 2]).await;
+
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let health = node.health().await.unwrap();
+    assert!(health.to_string().contains("has left the cluster"), "{health}");
+    assert!(join_warnings(&log).is_empty(), "the other seed may still respond");
+
+    node.seed_results().await.unwrap();
+    assert_eq!(join_warnings(&log).len(), 1);
+}
+
 /// An application state that the test can replace.
 #[derive(Clone, Default)]
 struct State(Arc<Mutex<Bytes>>);

@@ -249,12 +249,18 @@ impl Attempts {
     async fn report_early_rejection(&mut self, node: &Inner) -> Infallible {
         while !self.has_warned {
             sleep(REJECTION_CHECK_INTERVAL).await;
-            // Seeds leave in every rollout, so only report that if all the others fail too.
-            let rejection = failure::rejection(
-                lock(&node.seed_tasks).attempts.iter().filter(|it| !failure::has_left(it)),
-            );
+            let tasks = lock(&node.seed_tasks);
+            let urgent =
+                failure::rejection(tasks.attempts.iter().filter(|it| !failure::has_left(it)));
+            let is_urgent = urgent.is_some();
+            let rejection = urgent.or_else(|| failure::rejection(&tasks.attempts));
+            drop(tasks);
+
             if rejection.is_some() {
                 node.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
+            }
+            // Seeds leave in every rollout, so only warn about that if all the others fail too.
+            if is_urgent {
                 self.warn(&node.shared.hub);
             }
         }

@@ -116,20 +116,3 @@ async fn the_last_node_is_healthy_although_its_seed_has_advertised_another_addre
     let health = node.health().await.unwrap();
     assert!(health.is_healthy(), "{health}");
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_seed_that_has_left_is_reported_only_if_the_other_seeds_fail_too() {
-    let cluster = Cluster::in_memory(1);
-    let leaving = cluster.start_at(addr(1), builder(1)).await;
-    leaving.leave(MAX_WAIT).await.unwrap();
-    cluster.network().block(addr(0), addr(2));
-    let node = start_with_seeds(&cluster, &[1, 2].map(addr)).await;
-
-    sleep(Duration::from_secs(5)).await;
-    let health = node.health().await.unwrap();
-    assert!(health.is_healthy(), "{health}");
-
-    node.seed_results().await.unwrap();
-    let health = node.health().await.unwrap();
-    assert!(health.to_string().contains("has left the cluster"), "{health}");
-}
