@@ -18,6 +18,8 @@ use super::search_list::SearchList;
 pub(super) const MAX_QUERIES: usize = 64;
 /// The maximum number of attempts per query and server.
 pub(super) const ATTEMPTS: usize = 3;
+/// hickory panics if its deadline overflows.
+const MAX_RESPONSE_TIME: Duration = Duration::from_secs(3600);
 pub(super) const NO_RECORDS: &str = "the name does not exist, or has no records of this type";
 
 pub(super) type Response<'a> = BoxFuture<'a, Result<Vec<RData>, NetError>>;
@@ -68,7 +70,7 @@ impl Servers {
         options.try_tcp_on_error = true;
         options.edns0 = true;
         // hickory ignores a response after this time. With our default, it's glibc's 5 s.
-        options.timeout = (timeout / 2).max(Duration::from_millis(1));
+        options.timeout = (timeout / 2).clamp(Duration::from_millis(1), MAX_RESPONSE_TIME);
         // The search retries by itself, so that a timeout can't hide an earlier SERVFAIL.
         options.attempts = 0;
         Ok(Self { config, options })
@@ -137,9 +139,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_retry_is_sent_while_the_first_attempt_is_pending() {
+    async fn a_retry_is_sent_while_an_attempt_without_a_time_limit_is_pending() {
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let servers = Servers::read(&[silent.local_addr().unwrap()], Duration::from_secs(120));
+        let servers = Servers::read(&[silent.local_addr().unwrap()], Duration::MAX);
         let clients = servers.unwrap().clients().unwrap();
         let name = Name::from_str_relaxed("seed.example.").unwrap();
         let attempts = (0..ATTEMPTS).map(|n| clients[0].query(name.clone(), RecordType::A, n));

@@ -31,8 +31,8 @@ use std::time::Duration;
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
-/// first answer took if that is longer. An IPv6 address that arrives meanwhile for an earlier
-/// suffix takes precedence.
+/// first answer took if that is longer. An IPv6 address that the same server returns meanwhile for
+/// an earlier suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

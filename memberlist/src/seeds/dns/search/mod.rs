@@ -12,7 +12,8 @@
 //!   next one is often a public fallback that doesn't know internal names.
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
-//!   after a later name.
+//!   after this search finds a later name. It only gets a backup once every A query has failed, so
+//!   that a fallback server can't overrule an IPv4 address from an earlier server.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,22 +24,21 @@ use futures_util::{FutureExt, StreamExt};
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::sync::Semaphore;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
+use self::late::{Late, LateQuery};
 use self::query::{MAX_OVERLAPS, Miss, Query, most_important};
 use super::search_list::{Candidate, SearchList};
 use super::servers::{MAX_QUERIES, NameServer, response_code};
 
+mod late;
 mod query;
 #[cfg(test)]
 mod tests;
 
 const MIN_GRACE: Duration = Duration::from_millis(500);
-/// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
-/// records.
-const NXDOMAIN_GRACE: Duration = Duration::from_millis(50);
 
 /// Returns how long to wait for further responses, given how long the first one took.
 pub(super) fn grace(first_response: Duration) -> Duration {
@@ -82,56 +82,20 @@ impl Plan {
     }
 }
 
-/// Where queries request a backup search. Only the first request counts.
-struct Backups {
-    immediate: UnboundedSender<Plan>,
-    /// AAAA queries wait until every A query has failed, so that a fallback server can't overrule
-    /// an IPv4 address from an earlier server.
-    last_resort: UnboundedSender<Plan>,
-    postponed: UnboundedReceiver<Plan>,
-}
-
-impl Backups {
-    fn new(immediate: UnboundedSender<Plan>) -> Self {
-        let (last_resort, postponed) = unbounded_channel();
-        Self { immediate, last_resort, postponed }
-    }
-
-    /// Waits until the AAAA queries have ended or one requests a backup, which then starts.
-    async fn allow_last_resort(mut self) {
-        drop(self.last_resort);
-        if let Some(plan) = self.postponed.recv().await {
-            // This fails if another backup has already ended.
-            let _ = self.immediate.send(plan);
-        }
-    }
-}
-
-type Searching<'a> = BoxFuture<'a, Result<Found<'a>, NetError>>;
-
 struct Found<'a> {
     records: Vec<RData>,
-    arrived: Instant,
     /// The query for the other IP version, if it's still running.
     pending: Option<Query<'a>>,
+    /// The queries for earlier names, which may still replace these records.
+    earlier: Late<'a>,
 }
 
-impl<'a> Found<'a> {
-    fn new(records: Vec<RData>, pending: Option<Query<'a>>) -> Self {
-        Self { records, arrived: Instant::now(), pending }
-    }
-
-    /// Adds the other IP version's records if they arrive in time, and otherwise gives up on them.
-    async fn complete(&mut self, wait: Duration) {
-        let Some(query) = self.pending.take() else { return };
-        if let Ok(Ok(records)) = timeout(wait, query).await {
-            self.records.extend(records);
-        }
-    }
+/// The result for one name.
+enum Step<'a> {
+    /// The records, and the query for the other IP version if it's still running.
+    Found(Vec<RData>, Option<Query<'a>>),
+    Missed(Miss, Option<LateQuery<'a>>),
 }
-
-/// A name without records so far, and its AAAA query if that's still running.
-type Unresolved<'a> = (Miss, Option<Query<'a>>);
 
 pub(super) struct Search {
     servers: Vec<Box<dyn NameServer>>,
@@ -157,7 +121,8 @@ impl Search {
     /// Yields the records of the first name that has any, or else the most important error.
     ///
     /// A and AAAA records are usually separate items, so the caller decides how long to wait for
-    /// both. Concurrent calls share [`MAX_QUERIES`] slots, one per IP version.
+    /// both. Concurrent calls share [`MAX_QUERIES`] slots. Each takes one slot for its A queries
+    /// and one for its AAAA queries.
     pub(super) fn records(
         &self,
         name: &Name,
@@ -165,108 +130,145 @@ impl Search {
     ) -> BoxStream<'_, Result<Vec<RData>, NetError>> {
         let plan = Plan::new(self.list.expand(name), (0..self.servers.len()).collect(), wanted);
         let results = async move {
-            let mut slots = self.slots.acquire_many(2).await.ok();
-            let (first, pending) = match self.search(plan?).await {
-                Ok(Found { records, pending, .. }) => (Ok(records), pending),
-                Err(error) => (Err(error), None),
+            // Taking the slots one by one could deadlock.
+            let mut slot = self.slots.acquire_many(2).await.ok()?;
+            let found = match self.search(plan?, slot.split(1)).await {
+                Ok(found) => found,
+                Err(error) => return Some(stream::iter([Err(error)]).left_stream()),
             };
 
-            let slot = slots.as_mut().and_then(|slots| slots.split(1));
-            let second = pending.map(|query| async move {
+            let (records, pending) = self.settle(found).await;
+            let other_version = pending.map(|query| async move {
                 let _slot = slot;
                 query.await.map_err(|miss| miss.error)
             });
-            Some(stream::iter([first]).chain(stream::iter(second).then(|query| query)))
+            let other_version = stream::iter(other_version).then(|query| query);
+            Some(stream::iter([Ok(records)]).chain(other_version).right_stream())
         };
         results.map(stream::iter).flatten_stream().flatten().boxed()
     }
 
-    /// Tries the names, and starts a backup search without the first server that stays silent.
-    fn search(&self, plan: Plan) -> Searching<'_> {
-        Box::pin(async move {
-            let (backups, mut requested) = unbounded_channel();
-            let original = self.try_names(plan, Backups::new(backups));
-            let backup = async move { self.search(requested.recv().await?).await.ok() };
+    /// Gives earlier names their grace period. The other IP version gets its own at the same time,
+    /// so that the caller doesn't wait again.
+    async fn settle<'a>(&self, found: Found<'a>) -> (Vec<RData>, Option<Query<'a>>) {
+        let Found { mut records, pending, earlier } = found;
+        if earlier.queries.is_empty() {
+            return (records, pending);
+        }
 
-            match select(original, pin!(backup)).await {
-                Either::Left((Ok(found), _)) | Either::Right((Some(found), _)) => Ok(found),
-                Either::Left((Err(error), backup)) => backup.await.ok_or(error),
-                Either::Right((None, original)) => original.await,
-            }
+        // The records would be lost if the lookup timed out meanwhile.
+        let elapsed = self.started.elapsed();
+        let grace = grace(elapsed).min((self.timeout / 10 * 9).saturating_sub(elapsed));
+        let other_version = async { timeout(grace, pending?).await.ok()?.ok() };
+        let (earlier, other_version) = join(earlier.earliest_records(grace), other_version).await;
+        records.extend(other_version.unwrap_or_default());
+        (earlier.unwrap_or(records), None)
+    }
+
+    /// Tries the names, with a backup search if a server stays silent.
+    fn search<'a>(
+        &'a self,
+        plan: Plan,
+        slot: Option<SemaphorePermit<'a>>,
+    ) -> BoxFuture<'a, Result<Found<'a>, NetError>> {
+        Box::pin(async move {
+            let (backups, mut requests) = unbounded_channel();
+            self.with_backup(self.try_names(plan, backups, slot), requests.recv()).await
         })
     }
 
-    fn try_names(&self, plan: Plan, backups: Backups) -> Searching<'_> {
-        Box::pin(async move {
-            let started = Instant::now();
-            let (miss, v6) = match self.try_first_name(&plan, &backups).await {
-                Ok(found) => return Ok(found),
-                Err(unresolved) => unresolved,
+    /// Starts a second search once there's a plan for it, and returns the first records of either.
+    async fn with_backup<'a>(
+        &'a self,
+        original: impl Future<Output = Result<Found<'a>, NetError>>,
+        plan: impl Future<Output = Option<Plan>>,
+    ) -> Result<Found<'a>, NetError> {
+        let backup = async { self.search(plan.await?, None).await.ok() };
+        match select(pin!(original), pin!(backup)).await {
+            Either::Left((Ok(found), _)) | Either::Right((Some(found), _)) => Ok(found),
+            Either::Left((Err(error), backup)) => backup.await.ok_or(error),
+            Either::Right((None, original)) => original.await,
+        }
+    }
+
+    /// Tries the names in order, and releases `slot` once only AAAA queries are left.
+    async fn try_names<'a>(
+        &'a self,
+        mut plan: Plan,
+        backups: UnboundedSender<Plan>,
+        slot: Option<SemaphorePermit<'a>>,
+    ) -> Result<Found<'a>, NetError> {
+        let mut late = Late::default();
+        let mut error = None;
+        let error = loop {
+            let step = tokio::select! {
+                biased;
+                Some(records) = late.next_records() => Step::Found(records, None),
+                step = self.try_first_name(&plan, &backups) => step,
+            };
+            let miss = match step {
+                Step::Found(records, pending) => {
+                    return Ok(Found { records, pending, earlier: late });
+                }
+                Step::Missed(miss, query) => {
+                    late.queries.extend(query);
+                    miss
+                }
             };
 
-            let is_nxdomain = response_code(&miss.error) == Some(ResponseCode::NXDomain);
-            let later = async {
-                let Some(plan) = plan.after(&miss) else {
-                    backups.allow_last_resort().await;
-                    return Err(miss.error);
-                };
-                self.try_names(plan, backups).await.map_err(|it| most_important(miss.error, it))
-            };
-            let Some(v6) = v6 else { return later.await };
+            let rest = plan.after(&miss);
+            let so_far = most_important(error, miss.error);
+            let Some(rest) = rest else { break so_far };
+            plan = rest;
+            error = Some(so_far);
+        };
+        drop(slot);
 
-            let v6 = v6.map(|it| it.map(|it| Found::new(it, None)).map_err(|miss| miss.error));
-            match select(v6, pin!(later)).await {
-                Either::Left((Ok(found), _)) => Ok(found),
-                Either::Left((Err(error), later)) => {
-                    later.await.map_err(|it| most_important(it, error))
-                }
-                Either::Right((Err(error), v6)) => v6.await.map_err(|it| most_important(error, it)),
-                Either::Right((Ok(mut found), v6)) => {
-                    // Both names wait for their other query at the same time.
-                    let grace = grace(found.arrived - started);
-                    let own_wait = self.time_left(&found, grace);
-                    let v6_wait =
-                        self.time_left(&found, if is_nxdomain { NXDOMAIN_GRACE } else { grace });
-                    let (v6, ()) = join(timeout(v6_wait, v6), found.complete(own_wait)).await;
-                    Ok(v6.ok().and_then(Result::ok).unwrap_or(found))
-                }
+        let backup_plan = late.backup_plan();
+        let original = async {
+            match late.next_records().await {
+                Some(records) => Ok(Found { records, pending: None, earlier: late }),
+                None => Err(match late.error {
+                    Some(late) => most_important(Some(error), late),
+                    None => error,
+                }),
             }
-        })
+        };
+        self.with_backup(original, backup_plan).await
     }
 
     /// Waits until the plan's first name has records, or its A query fails.
-    async fn try_first_name(
-        &self,
-        plan: &Plan,
-        backups: &Backups,
-    ) -> Result<Found<'_>, Unresolved<'_>> {
+    async fn try_first_name(&self, plan: &Plan, backups: &UnboundedSender<Plan>) -> Step<'_> {
         if let Wanted::Only(kind) = plan.wanted {
-            let response = self.query(plan.clone(), kind, backups.immediate.clone()).await;
-            return response.map(|records| Found::new(records, None)).map_err(|miss| (miss, None));
+            return match self.query(plan.clone(), kind, backups.clone()).await {
+                Ok(records) => Step::Found(records, None),
+                Err(miss) => Step::Missed(miss, None),
+            };
         }
 
-        let v4 = self.query(plan.clone(), RecordType::A, backups.immediate.clone());
-        // A backup that repeated the A query could overrule this server's denial.
+        // A backup for the AAAA query mustn't repeat the A query, or it could overrule a denial.
         let v6_plan = Plan { wanted: Wanted::Only(RecordType::AAAA), ..plan.clone() };
-        let v6 = self.query(v6_plan, RecordType::AAAA, backups.last_resort.clone());
+        let (v6_backups, backup) = unbounded_channel();
+        let v4 = self.query(plan.clone(), RecordType::A, backups.clone());
+        let v6 = self.query(v6_plan, RecordType::AAAA, v6_backups);
         match select(v4, v6).await {
             Either::Left((Ok(records), other)) | Either::Right((Ok(records), other)) => {
-                Ok(Found::new(records, Some(other)))
+                Step::Found(records, Some(other))
             }
-            Either::Left((Err(miss), v6)) => Err((miss, Some(v6))),
+            Either::Left((Err(miss), query)) => {
+                let is_after_nxdomain = response_code(&miss.error) == Some(ResponseCode::NXDomain);
+                Step::Missed(
+                    miss,
+                    Some(LateQuery { query, is_after_nxdomain, backup: Some(backup) }),
+                )
+            }
             Either::Right((Err(v6_miss), v4)) => match v4.await {
-                Ok(records) => Ok(Found::new(records, None)),
+                Ok(records) => Step::Found(records, None),
                 Err(miss) => {
-                    Err((Miss { error: most_important(miss.error, v6_miss.error), ..miss }, None))
+                    let error = most_important(Some(miss.error), v6_miss.error);
+                    Step::Missed(Miss { error, ..miss }, None)
                 }
             },
         }
-    }
-
-    /// Returns what's left of a grace period that began when these records arrived. It ends before
-    /// the lookup times out, because they would otherwise be lost.
-    fn time_left(&self, found: &Found<'_>, grace: Duration) -> Duration {
-        let until_timeout = (self.timeout / 10 * 9).saturating_sub(self.started.elapsed());
-        grace.saturating_sub(found.arrived.elapsed()).min(until_timeout)
     }
 }

@@ -61,7 +61,7 @@ impl Search {
                 let is_denial = is_unknown(&error);
                 allows_next_suffix |=
                     is_denial || response_code(&error) == Some(ResponseCode::ServFail);
-                failure = failure.into_iter().chain([error]).reduce(most_important);
+                failure = Some(most_important(failure, error));
                 if is_denial {
                     break;
                 }
@@ -128,6 +128,6 @@ impl Search {
 
 /// Prefers the first failure, because a denial may only come from a wrong suffix or a fallback
 /// server.
-pub(super) fn most_important(earlier: NetError, later: NetError) -> NetError {
-    if is_unknown(&earlier) { later } else { earlier }
+pub(super) fn most_important(earlier: Option<NetError>, later: NetError) -> NetError {
+    earlier.filter(|error| !is_unknown(error)).unwrap_or(later)
 }

@@ -126,6 +126,8 @@ async fn both_ip_versions_come_from_the_same_name() {
         ("seeds.x/AAAA=found@1500 seeds.x/A=nodata@800 seeds.y=found", "0:seeds.x/AAAA"),
         ("seeds.x/A=found seeds.x/AAAA=found@100", "0:seeds.x/A 0:seeds.x/AAAA"),
         ("seeds.x/AAAA=found@2010 */AAAA=found@2000 *=nodata", "0:seeds.x/AAAA"),
+        ("seeds.x/AAAA=found@200 seeds.y/AAAA=found@100 seeds.z=found *=nodata", "0:seeds.x/AAAA"),
+        ("seeds.x/AAAA=silent seeds.y/AAAA=found@100 */AAAA=found@200 *=nodata", "0:seeds.y/AAAA"),
     ] {
         assert_eq!(look_up("seeds", Wanted::Addresses, &[rules]).await.found, expected, "{rules}");
     }
@@ -221,6 +223,10 @@ async fn a_large_service_uses_every_query_slot() {
     // The last slot is too few for a target's two queries.
     assert_eq!(addresses(&hosts, "*/AAAA=silent *=address").await, (MAX_QUERIES - 1, 500));
     assert_eq!(addresses(&hosts, "*=address@100").await, (600, 1000));
+
+    // Stale targets don't block the others either.
+    let stale = &hosts[..MAX_QUERIES - 1];
+    assert_eq!(addresses(stale, "*/AAAA=silent node62=address").await, (1, 500));
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,6 +237,9 @@ async fn the_next_server_gets_the_aaaa_queries_that_the_first_one_drops() {
         (&[DROPS, "seeds=found"], "1:seeds/AAAA", 1000),
         (&[DROPS, "seeds.y=found@100 seeds.z=found"], "1:seeds.y/AAAA", 1100),
         (&[DROPS, DROPS, "seeds.y=found"], "2:seeds.y/AAAA", 1334),
+        (&["*/AAAA=silent seeds.y=nodata@1300", "seeds.x=found"], "1:seeds.x/AAAA", 1300),
+        // The first server denies this query before the A queries have ended.
+        (&["seeds.x/AAAA=nodata@1200 *=nodata@400", "*/AAAA=found"], "", 1600),
     ] {
         let outcome = look_up("seeds", Wanted::Addresses, servers).await;
         assert_eq!((outcome.found.as_str(), outcome.millis), (found, millis), "{servers:?}");
@@ -245,6 +254,25 @@ async fn the_next_server_gets_no_aaaa_query_while_an_a_query_may_succeed() {
 
     let outcome = look_up("seeds", Wanted::Addresses, &["*=silent", "*=found@10"]).await;
     assert_eq!(outcome.found, "1:seeds.x/A 1:seeds.x/AAAA");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_cannot_replace_an_address_during_the_grace_period() {
+    let servers = ["*/AAAA=silent seeds.y=found@1100", "seeds.y=found@300"];
+    let outcome = look_up("seeds", Wanted::Addresses, &servers).await;
+    assert_eq!(outcome.found, "0:seeds.y/A");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_aaaa_query_is_reported_instead_of_the_denials() {
+    for rules in [
+        "seeds.x/AAAA=servfail seeds.x=nodata@100",
+        "seeds.x/AAAA=servfail@10 seeds.y=nodata@100",
+        "seeds.x/AAAA=servfail@100",
+    ] {
+        let error = look_up("seeds", Wanted::Addresses, &[rules]).await.error.unwrap();
+        assert_eq!(response_code(&error), Some(ResponseCode::ServFail), "{rules}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
