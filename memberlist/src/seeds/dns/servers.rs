@@ -31,12 +31,14 @@ pub(super) trait NameServer: Send + Sync {
 }
 
 /// One resolver per attempt, because hickory doesn't send a query while an equal one is pending.
-struct Client(Vec<TokioResolver>);
+/// AAAA queries have their own, so that their losses don't delay the other retransmissions.
+struct Client(Vec<[TokioResolver; 2]>);
 
 impl NameServer for Client {
     fn query(&self, name: Name, kind: RecordType, attempt: usize) -> Response<'_> {
         Box::pin(async move {
-            let lookup = self.0[attempt].lookup(name, kind).await?;
+            let resolver = &self.0[attempt][usize::from(kind == RecordType::AAAA)];
+            let lookup = resolver.lookup(name, kind).await?;
             // The response also contains the aliases that led to the records.
             let records = lookup.answers().iter().filter(|record| record.record_type() == kind);
             let records: Vec<_> = records.map(|record| record.data.clone()).collect();
@@ -84,7 +86,8 @@ impl Servers {
     pub(super) fn clients(&self) -> Result<Vec<Box<dyn NameServer>>, String> {
         let mut clients: Vec<Box<dyn NameServer>> = Vec::new();
         for server in self.config.name_servers() {
-            let resolvers: Result<_, _> = (0..ATTEMPTS).map(|_| self.resolver(server)).collect();
+            let pair = |_| Ok([self.resolver(server)?, self.resolver(server)?]);
+            let resolvers: Result<_, String> = (0..ATTEMPTS).map(pair).collect();
             clients.push(Box::new(Client(resolvers?)));
         }
         Ok(clients)

@@ -20,9 +20,10 @@ use std::time::Duration;
 /// step 3.
 ///
 /// Step 2 applies `search`, `domain` and `ndots` as glibc does, and uses the first name that has
-/// records. If a suffix times out or is refused, the remaining suffixes are skipped, but the name
-/// is still tried as given. A name with a final dot gets no suffix. On Windows, the primary DNS
-/// suffix comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect step 3.
+/// records. If every server ignores or refuses a suffix, the remaining suffixes are skipped, but
+/// the name is still tried as given. A name with a final dot gets no suffix. On Windows, the
+/// primary DNS suffix comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect
+/// step 3.
 ///
 /// Unlike glibc, the node also continues with the next server once one has been silent for 1 s (by
 /// default, with two servers). That server may then find the name under a later suffix before the
@@ -31,8 +32,9 @@ use std::time::Duration;
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
-/// first answer took if that is longer. An IPv6 address that the same server returns meanwhile for
-/// an earlier suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms.
+/// first answer took if that is longer. An IPv6 address that arrives meanwhile for an earlier
+/// suffix takes precedence, unless the node has skipped a silent server since. After NXDOMAIN, that
+/// suffix only gets 50 ms.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

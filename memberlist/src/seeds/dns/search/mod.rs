@@ -13,18 +13,18 @@
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after this search finds a later name. It only gets a backup once every A query has failed, so
-//!   that a fallback server can't overrule an IPv4 address from an earlier server.
+//!   that its silence can't let a fallback server overrule an IPv4 address.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, select};
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
@@ -39,6 +39,9 @@ mod query;
 mod tests;
 
 const MIN_GRACE: Duration = Duration::from_millis(500);
+/// How many backups a search runs at once. One isn't enough, because a slow first server can start
+/// a backup that then hangs on a dead second one.
+const MAX_BACKUPS: usize = 2;
 
 /// Returns how long to wait for further responses, given how long the first one took.
 pub(super) fn grace(first_response: Duration) -> Duration {
@@ -80,6 +83,22 @@ impl Plan {
         plan.servers.retain(|other| *other != server);
         plan
     }
+}
+
+/// Yields at most one of the requested plans for each silent server.
+fn useful_plans(requests: UnboundedReceiver<Plan>) -> impl Stream<Item = Plan> {
+    stream::unfold((requests, Vec::new()), |(mut requests, mut seen)| async move {
+        loop {
+            let plan = requests.recv().await?;
+            // The first backup already reaches the other servers, so a further one is only needed
+            // to reach later names.
+            let is_needed = seen.is_empty() || !plan.later.is_empty();
+            if is_needed && !seen.contains(&plan.servers) {
+                seen.push(plan.servers.clone());
+                return Some((plan, (requests, seen)));
+            }
+        }
+    })
 }
 
 struct Found<'a> {
@@ -172,19 +191,20 @@ impl Search {
         slot: Option<SemaphorePermit<'a>>,
     ) -> BoxFuture<'a, Result<Found<'a>, NetError>> {
         Box::pin(async move {
-            let (backups, mut requests) = unbounded_channel();
-            self.with_backup(self.try_names(plan, backups, slot), requests.recv()).await
+            let (backups, requests) = unbounded_channel();
+            self.with_backups(self.try_names(plan, backups, slot), useful_plans(requests)).await
         })
     }
 
-    /// Starts a second search once there's a plan for it, and returns the first records of either.
-    async fn with_backup<'a>(
+    /// Starts a further search for each plan, and returns the first records that any search finds.
+    async fn with_backups<'a>(
         &'a self,
         original: impl Future<Output = Result<Found<'a>, NetError>>,
-        plan: impl Future<Output = Option<Plan>>,
+        plans: impl Stream<Item = Plan>,
     ) -> Result<Found<'a>, NetError> {
-        let backup = async { self.search(plan.await?, None).await.ok() };
-        match select(pin!(original), pin!(backup)).await {
+        let backups = plans.map(|plan| self.search(plan, None)).buffer_unordered(MAX_BACKUPS);
+        let mut found = pin!(backups.flat_map(stream::iter));
+        match select(pin!(original), found.next()).await {
             Either::Left((Ok(found), _)) | Either::Right((Some(found), _)) => Ok(found),
             Either::Left((Err(error), backup)) => backup.await.ok_or(error),
             Either::Right((None, original)) => original.await,
@@ -234,7 +254,7 @@ impl Search {
                 }),
             }
         };
-        self.with_backup(original, backup_plan).await
+        self.with_backups(original, backup_plan.into_stream().flat_map(stream::iter)).await
     }
 
     /// Waits until the plan's first name has records, or its A query fails.

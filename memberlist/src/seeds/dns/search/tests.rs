@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::seeds::dns::Answers;
-use crate::seeds::dns::servers::{Response, is_unknown};
+use crate::seeds::dns::servers::{ATTEMPTS, Response, is_unknown};
 use crate::seeds::target::Target;
 
 const SERVICES: Wanted = Wanted::Only(RecordType::SRV);
@@ -51,6 +51,7 @@ impl NameServer for Scripted {
                 }
                 "address" => return Ok(vec![RData::A(Ipv4Addr::LOCALHOST.into())]),
                 "silent" => return std::future::pending().await,
+                "timeout" => return Err(NetError::Timeout),
                 "nxdomain" => ResponseCode::NXDomain,
                 "nodata" => ResponseCode::NoError,
                 "servfail" => ResponseCode::ServFail,
@@ -141,6 +142,7 @@ async fn servfail_tries_the_next_server_and_then_the_next_suffix() {
     check(&["*=refused", "seeds.y=found"], "1:seeds.y", 0).await;
     check(&["seeds.x=servfail@3000 seeds.y=found"], "0:seeds.y", 6000).await;
     check(&["seeds.x=servfail@4000 seeds.y=found"], "0:seeds.y", 7500).await;
+    check(&["seeds.x=servfail@10<5 seeds.x=timeout@5000 seeds.y=found"], "0:seeds.y", 7500).await;
 
     let outcome = look_up("seeds", SERVICES, &["seeds.x=servfail"]).await;
     assert_eq!(response_code(&outcome.error.unwrap()), Some(ResponseCode::ServFail));
@@ -182,6 +184,16 @@ async fn a_silent_aaaa_query_only_delays_a_later_suffix() {
         ("seeds.x/AAAA=silent seeds.y=found", "0:seeds.y/A 0:seeds.y/AAAA", 50),
         ("seeds.x/AAAA=silent seeds.y/AAAA=found@100 *=nodata", "0:seeds.y/AAAA", 600),
         ("seeds.x/AAAA=found@2000", "0:seeds.x/AAAA", 2000),
+        (
+            "seeds.x/AAAA=silent seeds.y/AAAA=found@100 seeds.z=found *=nodata",
+            "0:seeds.y/AAAA",
+            500,
+        ),
+        (
+            "seeds.y/AAAA=found@200 seeds.y=nodata seeds.z=found */AAAA=silent",
+            "0:seeds.y/AAAA",
+            200,
+        ),
         ("seeds.x/AAAA=found@100 seeds.y=silent", "0:seeds.x/AAAA", 100),
     ] {
         let outcome = look_up("seeds", Wanted::Addresses, &[rules]).await;
@@ -237,6 +249,7 @@ async fn the_next_server_gets_the_aaaa_queries_that_the_first_one_drops() {
         (&[DROPS, "seeds=found"], "1:seeds/AAAA", 1000),
         (&[DROPS, "seeds.y=found@100 seeds.z=found"], "1:seeds.y/AAAA", 1100),
         (&[DROPS, DROPS, "seeds.y=found"], "2:seeds.y/AAAA", 1334),
+        (&["seeds.x/AAAA=nodata@100 */AAAA=silent", "*=found"], "1:seeds.y/AAAA", 1000),
         (&["*/AAAA=silent seeds.y=nodata@1300", "seeds.x=found"], "1:seeds.x/AAAA", 1300),
         // The first server denies this query before the A queries have ended.
         (&["seeds.x/AAAA=nodata@1200 *=nodata@400", "*/AAAA=found"], "", 1600),
@@ -280,6 +293,25 @@ async fn a_dead_server_delays_a_lookup_only_once() {
     check(&["*=silent", "seeds=found"], "1:seeds", 1000).await;
     check(&["*=silent", "*=silent", "seeds=found"], "2:seeds", 1334).await;
     check(&["seeds=found *=servfail", "*=silent"], "0:seeds", 1000).await;
+
+    // The first server is slow enough to cause a backup search on the dead one.
+    check(&["seeds.z=found *=servfail@400", "*=silent"], "0:seeds.z", 4600).await;
+    check(&["seeds.x=nxdomain@1100 seeds=found *=servfail", "*=silent"], "0:seeds", 2100).await;
+    let slow_twice = "seeds.x=nxdomain@1100 seeds.y=nxdomain@1100 seeds.z=servfail seeds=found";
+    check(&[slow_twice, "*=silent"], "0:seeds", 3200).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_name_gets_only_one_backup_search() {
+    let outcome = look_up("seeds.", SERVICES, &["*=servfail@400", "*=silent"]).await;
+    let asked_first = outcome.asked.iter().filter(|query| query.starts_with("0:"));
+    assert_eq!(asked_first.count(), ATTEMPTS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_search_can_succeed_after_the_original_has_failed() {
+    let outcome = look_up("seeds.", SERVICES, &["*=nxdomain@1100", "*=found@300"]).await;
+    assert_eq!((outcome.found.as_str(), outcome.millis), ("1:seeds/SRV", 1300));
 }
 
 #[tokio::test(start_paused = true)]
