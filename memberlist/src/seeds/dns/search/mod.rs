@@ -13,9 +13,11 @@
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after this search finds a later name. It only gets a backup once every A query has failed, so
-//!   that its silence can't let a fallback server overrule an IPv4 address.
+//!   that its silence can't let a fallback server overrule an IPv4 address from that search.
 
+use std::future::ready;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, select};
@@ -24,7 +26,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
@@ -39,8 +41,8 @@ mod query;
 mod tests;
 
 const MIN_GRACE: Duration = Duration::from_millis(500);
-/// How many backups a search runs at once. One isn't enough, because a slow first server can start
-/// a backup that then hangs on a dead second one.
+/// How many backups one search runs at once, not counting their own backups. One isn't enough,
+/// because a slow first server can start a backup that then hangs on a dead second one.
 const MAX_BACKUPS: usize = 2;
 
 /// Returns how long to wait for further responses, given how long the first one took.
@@ -85,20 +87,10 @@ impl Plan {
     }
 }
 
-/// Yields at most one of the requested plans for each silent server.
-fn useful_plans(requests: UnboundedReceiver<Plan>) -> impl Stream<Item = Plan> {
-    stream::unfold((requests, Vec::new()), |(mut requests, mut seen)| async move {
-        loop {
-            let plan = requests.recv().await?;
-            // The first backup already reaches the other servers, so a further one is only needed
-            // to reach later names.
-            let is_needed = seen.is_empty() || !plan.later.is_empty();
-            if is_needed && !seen.contains(&plan.servers) {
-                seen.push(plan.servers.clone());
-                return Some((plan, (requests, seen)));
-            }
-        }
-    })
+/// A server that has been silent for a while, and the plan for a backup search without it.
+struct Stall {
+    server: usize,
+    plan: Plan,
 }
 
 struct Found<'a> {
@@ -118,6 +110,7 @@ enum Step<'a> {
 
 pub(super) struct Search {
     servers: Vec<Box<dyn NameServer>>,
+    has_responded: Vec<AtomicBool>,
     list: SearchList,
     started: Instant,
     /// The timeout for the whole lookup, which the caller enforces.
@@ -134,14 +127,15 @@ impl Search {
     ) -> Self {
         let slots = Semaphore::new(MAX_QUERIES);
         let overlaps = Semaphore::new(MAX_OVERLAPS);
-        Self { servers, list, started: Instant::now(), timeout, slots, overlaps }
+        let has_responded = servers.iter().map(|_| AtomicBool::new(false)).collect();
+        Self { servers, has_responded, list, started: Instant::now(), timeout, slots, overlaps }
     }
 
     /// Yields the records of the first name that has any, or else the most important error.
     ///
     /// A and AAAA records are usually separate items, so the caller decides how long to wait for
-    /// both. Concurrent calls share [`MAX_QUERIES`] slots. Each takes one slot for its A queries
-    /// and one for its AAAA queries.
+    /// both. Concurrent calls share [`MAX_QUERIES`] slots. Each takes two, and releases one once
+    /// it only waits for one IP version.
     pub(super) fn records(
         &self,
         name: &Name,
@@ -191,9 +185,19 @@ impl Search {
         slot: Option<SemaphorePermit<'a>>,
     ) -> BoxFuture<'a, Result<Found<'a>, NetError>> {
         Box::pin(async move {
-            let (backups, requests) = unbounded_channel();
-            self.with_backups(self.try_names(plan, backups, slot), useful_plans(requests)).await
+            let (stalls, mut stalled) = unbounded_channel();
+            let plans = stream::poll_fn(move |cx| stalled.poll_recv(cx))
+                .enumerate()
+                .filter(|(n, stall)| ready(*n == 0 || self.needs_further_backup(stall)))
+                .map(|(_, stall)| stall.plan);
+            self.with_backups(self.try_names(plan, stalls, slot), plans).await
         })
+    }
+
+    /// The first backup already reaches the other servers, so a further one only serves to get past
+    /// a dead server to later names. Skipping slow servers too would multiply the searches.
+    fn needs_further_backup(&self, stall: &Stall) -> bool {
+        !stall.plan.later.is_empty() && !self.has_responded[stall.server].load(Ordering::Relaxed)
     }
 
     /// Starts a further search for each plan, and returns the first records that any search finds.
@@ -211,12 +215,12 @@ impl Search {
         }
     }
 
-    /// Tries the names in order, and releases `slot` once only AAAA queries are left.
+    /// Tries the names in order, and releases `slot` once only one IP version is left.
     async fn try_names<'a>(
         &'a self,
         mut plan: Plan,
-        backups: UnboundedSender<Plan>,
-        slot: Option<SemaphorePermit<'a>>,
+        stalls: UnboundedSender<Stall>,
+        mut slot: Option<SemaphorePermit<'a>>,
     ) -> Result<Found<'a>, NetError> {
         let mut late = Late::default();
         let mut error = None;
@@ -224,7 +228,7 @@ impl Search {
             let step = tokio::select! {
                 biased;
                 Some(records) = late.next_records() => Step::Found(records, None),
-                step = self.try_first_name(&plan, &backups) => step,
+                step = self.try_first_name(&plan, &stalls, &mut slot) => step,
             };
             let miss = match step {
                 Step::Found(records, pending) => {
@@ -258,9 +262,14 @@ impl Search {
     }
 
     /// Waits until the plan's first name has records, or its A query fails.
-    async fn try_first_name(&self, plan: &Plan, backups: &UnboundedSender<Plan>) -> Step<'_> {
+    async fn try_first_name(
+        &self,
+        plan: &Plan,
+        stalls: &UnboundedSender<Stall>,
+        slot: &mut Option<SemaphorePermit<'_>>,
+    ) -> Step<'_> {
         if let Wanted::Only(kind) = plan.wanted {
-            return match self.query(plan.clone(), kind, backups.clone()).await {
+            return match self.query(plan.clone(), kind, stalls.clone()).await {
                 Ok(records) => Step::Found(records, None),
                 Err(miss) => Step::Missed(miss, None),
             };
@@ -268,9 +277,9 @@ impl Search {
 
         // A backup for the AAAA query mustn't repeat the A query, or it could overrule a denial.
         let v6_plan = Plan { wanted: Wanted::Only(RecordType::AAAA), ..plan.clone() };
-        let (v6_backups, backup) = unbounded_channel();
-        let v4 = self.query(plan.clone(), RecordType::A, backups.clone());
-        let v6 = self.query(v6_plan, RecordType::AAAA, v6_backups);
+        let (v6_stalls, stalled) = unbounded_channel();
+        let v4 = self.query(plan.clone(), RecordType::A, stalls.clone());
+        let v6 = self.query(v6_plan, RecordType::AAAA, v6_stalls);
         match select(v4, v6).await {
             Either::Left((Ok(records), other)) | Either::Right((Ok(records), other)) => {
                 Step::Found(records, Some(other))
@@ -279,16 +288,19 @@ impl Search {
                 let is_after_nxdomain = response_code(&miss.error) == Some(ResponseCode::NXDomain);
                 Step::Missed(
                     miss,
-                    Some(LateQuery { query, is_after_nxdomain, backup: Some(backup) }),
+                    Some(LateQuery { query, is_after_nxdomain, stalled: Some(stalled) }),
                 )
             }
-            Either::Right((Err(v6_miss), v4)) => match v4.await {
-                Ok(records) => Step::Found(records, None),
-                Err(miss) => {
-                    let error = most_important(Some(miss.error), v6_miss.error);
-                    Step::Missed(Miss { error, ..miss }, None)
+            Either::Right((Err(v6_miss), v4)) => {
+                *slot = None;
+                match v4.await {
+                    Ok(records) => Step::Found(records, None),
+                    Err(miss) => {
+                        let error = most_important(Some(miss.error), v6_miss.error);
+                        Step::Missed(Miss { error, ..miss }, None)
+                    }
                 }
-            },
+            }
         }
     }
 }

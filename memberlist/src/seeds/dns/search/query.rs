@@ -1,6 +1,7 @@
 //! Queries one name and record type, with retries and failover between servers.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -12,7 +13,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 
-use super::{Plan, Search};
+use super::{Plan, Search, Stall};
 use crate::seeds::dns::servers::{ATTEMPTS, is_unknown, response_code};
 
 /// How many queries may retry while an earlier attempt is pending. Each attempt holds up to three
@@ -29,12 +30,12 @@ pub(super) struct Miss {
 
 impl Search {
     /// Asks the servers in order for the plan's first name, until one returns records or denies
-    /// that there are any. If a server stays silent, `backups` gets the plan without it.
+    /// that there are any.
     pub(super) fn query(
         &self,
         plan: Plan,
         kind: RecordType,
-        backups: UnboundedSender<Plan>,
+        stalls: UnboundedSender<Stall>,
     ) -> Query<'_> {
         Box::pin(async move {
             let started = Instant::now();
@@ -49,7 +50,7 @@ impl Search {
                     Ok(response) => response,
                     Err(_) => {
                         // A query can outlive its search, which then needs no backup.
-                        let _ = backups.send(plan.without(server));
+                        let _ = stalls.send(Stall { server, plan: plan.without(server) });
                         response.await
                     }
                 };
@@ -100,7 +101,12 @@ impl Search {
                 running.push(attempt);
             }
 
-            match timeout(left.min(self.timeout / 4), running.next()).await {
+            let result = timeout(left.min(self.timeout / 4), running.next()).await;
+            // A socket error is no response, because it may come from a dead server.
+            if matches!(&result, Ok(Some(Err(error))) if response_code(error).is_some()) {
+                self.has_responded[server].store(true, Ordering::Relaxed);
+            }
+            match result {
                 Ok(Some(Err(NetError::Timeout))) | Err(_) => {}
                 Ok(Some(Err(error))) if !is_unknown(&error) => failure = error,
                 Ok(Some(response)) => return response,

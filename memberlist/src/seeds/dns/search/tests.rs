@@ -52,6 +52,7 @@ impl NameServer for Scripted {
                 "address" => return Ok(vec![RData::A(Ipv4Addr::LOCALHOST.into())]),
                 "silent" => return std::future::pending().await,
                 "timeout" => return Err(NetError::Timeout),
+                "unreachable" => return Err(NetError::NoConnections),
                 "nxdomain" => ResponseCode::NXDomain,
                 "nodata" => ResponseCode::NoError,
                 "servfail" => ResponseCode::ServFail,
@@ -235,6 +236,7 @@ async fn a_large_service_uses_every_query_slot() {
     // The last slot is too few for a target's two queries.
     assert_eq!(addresses(&hosts, "*/AAAA=silent *=address").await, (MAX_QUERIES - 1, 500));
     assert_eq!(addresses(&hosts, "*=address@100").await, (600, 1000));
+    assert_eq!(addresses(&hosts, "*/A=address@100").await, (300, 500));
 
     // Stale targets don't block the others either.
     let stale = &hosts[..MAX_QUERIES - 1];
@@ -297,6 +299,7 @@ async fn a_dead_server_delays_a_lookup_only_once() {
     // The first server is slow enough to cause a backup search on the dead one.
     check(&["seeds.z=found *=servfail@400", "*=silent"], "0:seeds.z", 4600).await;
     check(&["seeds.x=nxdomain@1100 seeds=found *=servfail", "*=silent"], "0:seeds", 2100).await;
+    check(&["seeds.z=found *=servfail@400", "*=unreachable@500"], "0:seeds.z", 4600).await;
     let slow_twice = "seeds.x=nxdomain@1100 seeds.y=nxdomain@1100 seeds.z=servfail seeds=found";
     check(&[slow_twice, "*=silent"], "0:seeds", 3200).await;
 }
@@ -306,6 +309,14 @@ async fn a_single_name_gets_only_one_backup_search() {
     let outcome = look_up("seeds.", SERVICES, &["*=servfail@400", "*=silent"]).await;
     let asked_first = outcome.asked.iter().filter(|query| query.starts_with("0:"));
     assert_eq!(asked_first.count(), ATTEMPTS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn servers_that_fail_slowly_do_not_multiply_the_searches() {
+    let outcome = look_up("seeds", SERVICES, &["*=servfail@250"; 3]).await;
+    assert_eq!(response_code(&outcome.error.unwrap()), Some(ResponseCode::ServFail));
+    // The searches use three, two and one servers for each of the four names.
+    assert_eq!((outcome.asked.len(), outcome.millis), ((3 + 2 + 1) * 4 * ATTEMPTS, 9000));
 }
 
 #[tokio::test(start_paused = true)]
