@@ -15,9 +15,7 @@
 //!   after this search finds a later name. It only gets a backup once every A query has failed, so
 //!   that its silence can't let a fallback server overrule an IPv4 address from that search.
 
-use std::future::ready;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, select};
@@ -26,7 +24,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
@@ -87,10 +85,28 @@ impl Plan {
     }
 }
 
-/// A server that has been silent for a while, and the plan for a backup search without it.
+/// Reports a server that has given no final response for a while.
 struct Stall {
-    server: usize,
+    /// The plan for a backup search without that server.
     plan: Plan,
+    /// Whether the server has already failed an attempt of this query, so it isn't silent.
+    is_retrying: bool,
+}
+
+/// Yields the plans that deserve a backup search, at most one per server.
+fn backup_plans(stalled: UnboundedReceiver<Stall>) -> impl Stream<Item = Plan> {
+    stream::unfold((stalled, Vec::new()), |(mut stalled, mut seen)| async move {
+        loop {
+            let Stall { plan, is_retrying } = stalled.recv().await?;
+            // The first backup already reaches the other servers, so a further one only serves to
+            // get past a silent server to later names. Any more would multiply the searches.
+            let is_needed = seen.is_empty() || !(is_retrying || plan.later.is_empty());
+            if is_needed && !seen.contains(&plan.servers) {
+                seen.push(plan.servers.clone());
+                return Some((plan, (stalled, seen)));
+            }
+        }
+    })
 }
 
 struct Found<'a> {
@@ -110,7 +126,6 @@ enum Step<'a> {
 
 pub(super) struct Search {
     servers: Vec<Box<dyn NameServer>>,
-    has_responded: Vec<AtomicBool>,
     list: SearchList,
     started: Instant,
     /// The timeout for the whole lookup, which the caller enforces.
@@ -127,8 +142,7 @@ impl Search {
     ) -> Self {
         let slots = Semaphore::new(MAX_QUERIES);
         let overlaps = Semaphore::new(MAX_OVERLAPS);
-        let has_responded = servers.iter().map(|_| AtomicBool::new(false)).collect();
-        Self { servers, has_responded, list, started: Instant::now(), timeout, slots, overlaps }
+        Self { servers, list, started: Instant::now(), timeout, slots, overlaps }
     }
 
     /// Yields the records of the first name that has any, or else the most important error.
@@ -185,19 +199,9 @@ impl Search {
         slot: Option<SemaphorePermit<'a>>,
     ) -> BoxFuture<'a, Result<Found<'a>, NetError>> {
         Box::pin(async move {
-            let (stalls, mut stalled) = unbounded_channel();
-            let plans = stream::poll_fn(move |cx| stalled.poll_recv(cx))
-                .enumerate()
-                .filter(|(n, stall)| ready(*n == 0 || self.needs_further_backup(stall)))
-                .map(|(_, stall)| stall.plan);
-            self.with_backups(self.try_names(plan, stalls, slot), plans).await
+            let (stalls, stalled) = unbounded_channel();
+            self.with_backups(self.try_names(plan, stalls, slot), backup_plans(stalled)).await
         })
-    }
-
-    /// The first backup already reaches the other servers, so a further one only serves to get past
-    /// a dead server to later names. Skipping slow servers too would multiply the searches.
-    fn needs_further_backup(&self, stall: &Stall) -> bool {
-        !stall.plan.later.is_empty() && !self.has_responded[stall.server].load(Ordering::Relaxed)
     }
 
     /// Starts a further search for each plan, and returns the first records that any search finds.
@@ -286,10 +290,8 @@ impl Search {
             }
             Either::Left((Err(miss), query)) => {
                 let is_after_nxdomain = response_code(&miss.error) == Some(ResponseCode::NXDomain);
-                Step::Missed(
-                    miss,
-                    Some(LateQuery { query, is_after_nxdomain, stalled: Some(stalled) }),
-                )
+                let late = LateQuery { query, is_after_nxdomain, stalled: Some(stalled) };
+                Step::Missed(miss, Some(late))
             }
             Either::Right((Err(v6_miss), v4)) => {
                 *slot = None;

@@ -1,7 +1,7 @@
 //! Queries one name and record type, with retries and failover between servers.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -45,12 +45,15 @@ impl Search {
                 // Even after a silent server, the next one gets enough time to deny the name.
                 let left = self.name_timeout().saturating_sub(started.elapsed());
                 let limit = left.max(self.max_silence());
-                let mut response = pin!(self.ask(server, &plan.first.name, kind, limit));
+                let has_failed = AtomicBool::new(false);
+                let mut response =
+                    pin!(self.ask(server, &plan.first.name, kind, limit, &has_failed));
                 let response = match timeout(self.max_silence(), &mut response).await {
                     Ok(response) => response,
                     Err(_) => {
+                        let is_retrying = has_failed.load(Ordering::Relaxed);
                         // A query can outlive its search, which then needs no backup.
-                        let _ = stalls.send(Stall { server, plan: plan.without(server) });
+                        let _ = stalls.send(Stall { plan: plan.without(server), is_retrying });
                         response.await
                     }
                 };
@@ -79,6 +82,7 @@ impl Search {
         name: &Name,
         kind: RecordType,
         limit: Duration,
+        has_failed: &AtomicBool,
     ) -> Result<Vec<RData>, NetError> {
         let started = Instant::now();
         let mut attempts = (0..ATTEMPTS).map(|n| self.servers[server].query(name.clone(), kind, n));
@@ -101,14 +105,12 @@ impl Search {
                 running.push(attempt);
             }
 
-            let result = timeout(left.min(self.timeout / 4), running.next()).await;
-            // A socket error is no response, because it may come from a dead server.
-            if matches!(&result, Ok(Some(Err(error))) if response_code(error).is_some()) {
-                self.has_responded[server].store(true, Ordering::Relaxed);
-            }
-            match result {
+            match timeout(left.min(self.timeout / 4), running.next()).await {
                 Ok(Some(Err(NetError::Timeout))) | Err(_) => {}
-                Ok(Some(Err(error))) if !is_unknown(&error) => failure = error,
+                Ok(Some(Err(error))) if !is_unknown(&error) => {
+                    has_failed.store(true, Ordering::Relaxed);
+                    failure = error;
+                }
                 Ok(Some(response)) => return response,
                 Ok(None) => return Err(failure),
             }

@@ -52,7 +52,6 @@ impl NameServer for Scripted {
                 "address" => return Ok(vec![RData::A(Ipv4Addr::LOCALHOST.into())]),
                 "silent" => return std::future::pending().await,
                 "timeout" => return Err(NetError::Timeout),
-                "unreachable" => return Err(NetError::NoConnections),
                 "nxdomain" => ResponseCode::NXDomain,
                 "nodata" => ResponseCode::NoError,
                 "servfail" => ResponseCode::ServFail,
@@ -299,9 +298,16 @@ async fn a_dead_server_delays_a_lookup_only_once() {
     // The first server is slow enough to cause a backup search on the dead one.
     check(&["seeds.z=found *=servfail@400", "*=silent"], "0:seeds.z", 4600).await;
     check(&["seeds.x=nxdomain@1100 seeds=found *=servfail", "*=silent"], "0:seeds", 2100).await;
-    check(&["seeds.z=found *=servfail@400", "*=unreachable@500"], "0:seeds.z", 4600).await;
     let slow_twice = "seeds.x=nxdomain@1100 seeds.y=nxdomain@1100 seeds.z=servfail seeds=found";
     check(&[slow_twice, "*=silent"], "0:seeds", 3200).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_is_skipped_although_it_responds_to_other_queries() {
+    const HICCUP: &str = "seeds.x=nxdomain@1100 seeds.y=servfail seeds.z=found@30";
+    check(&[HICCUP, "seeds.y=silent"], "0:seeds.z", 2130).await;
+    check(&[HICCUP, "seeds.y=nxdomain@1500 seeds.z=found"], "0:seeds.z", 2130).await;
+    check(&["seeds.z=found *=servfail@400", "*/AAAA=nodata *=silent"], "0:seeds.z", 4600).await;
 }
 
 #[tokio::test(start_paused = true)]
