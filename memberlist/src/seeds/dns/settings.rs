@@ -25,10 +25,11 @@ use std::time::Duration;
 /// primary DNS suffix comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect
 /// step 3.
 ///
-/// Unlike glibc, the node also continues without a server once it has been silent for 1 s (by
-/// default, with two servers). Another server may then find the name under a later suffix before
-/// the slow one responds, so write a seed in full if it exists under several suffixes. If a server
-/// only ignores IPv6 queries, the next one gets them once no suffix has yielded an IPv4 address.
+/// Unlike glibc, the node also starts a second search without a server that has been silent or
+/// failing for 1 s (by default, with two servers), and uses the first result. This may come from a
+/// later suffix or a fallback server, so write a seed in full if it exists under several suffixes,
+/// and set `servers` if the host's servers disagree about it. If a server only ignores IPv6
+/// queries, the next one gets them once no suffix has yielded an IPv4 address.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the

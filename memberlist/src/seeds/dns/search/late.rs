@@ -8,8 +8,8 @@ use hickory_resolver::proto::rr::RData;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, timeout};
 
+use super::Plan;
 use super::query::{Query, most_important};
-use super::{Plan, Stall};
 
 /// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
 /// records.
@@ -18,7 +18,8 @@ const NXDOMAIN_GRACE: Duration = Duration::from_millis(50);
 pub(super) struct LateQuery<'a> {
     pub(super) query: Query<'a>,
     pub(super) is_after_nxdomain: bool,
-    pub(super) stalled: Option<UnboundedReceiver<Stall>>,
+    /// Receives a plan for a backup search if a server stays silent.
+    pub(super) backup: Option<UnboundedReceiver<Plan>>,
 }
 
 #[derive(Default)]
@@ -64,11 +65,11 @@ impl Late<'_> {
     /// Returns a future for the earliest name's backup plan, which yields `None` if all queries end
     /// in time.
     pub(super) fn backup_plan(&mut self) -> impl Future<Output = Option<Plan>> + use<> {
-        let receivers: Vec<_> = self.queries.iter_mut().map(|it| it.stalled.take()).collect();
+        let requests: Vec<_> = self.queries.iter_mut().filter_map(|it| it.backup.take()).collect();
         async move {
-            for mut stalled in receivers.into_iter().flatten() {
-                if let Some(stall) = stalled.recv().await {
-                    return Some(stall.plan);
+            for mut request in requests {
+                if let Some(plan) = request.recv().await {
+                    return Some(plan);
                 }
             }
             None

@@ -7,9 +7,10 @@
 //!
 //! We wait less than glibc in two cases:
 //!
-//! - If a server stays silent, a backup search continues without it, and the first search to find
-//!   records wins. The original search keeps running, because the server may just be slow, and the
-//!   next one is often a public fallback that doesn't know internal names.
+//! - If a server stays silent or keeps failing, a backup search continues without it, and the first
+//!   search to find records wins. The original search keeps running, because the server may just be
+//!   slow, and the next one is often a public fallback that doesn't know internal names. Backups
+//!   have their own backups, so `n` slow servers can cause up to `2^n - 1` concurrent searches.
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after this search finds a later name. It only gets a backup once every A query has failed, so
@@ -85,25 +86,17 @@ impl Plan {
     }
 }
 
-/// Reports a server that has given no final response for a while.
-struct Stall {
-    /// The plan for a backup search without that server.
-    plan: Plan,
-    /// Whether the server has already failed an attempt of this query, so it isn't silent.
-    is_retrying: bool,
-}
-
-/// Yields the plans that deserve a backup search, at most one per server.
-fn backup_plans(stalled: UnboundedReceiver<Stall>) -> impl Stream<Item = Plan> {
-    stream::unfold((stalled, Vec::new()), |(mut stalled, mut seen)| async move {
+/// Yields at most one of the requested plans for each slow server.
+fn useful_plans(requests: UnboundedReceiver<Plan>) -> impl Stream<Item = Plan> {
+    stream::unfold((requests, Vec::new()), |(mut requests, mut seen)| async move {
         loop {
-            let Stall { plan, is_retrying } = stalled.recv().await?;
-            // The first backup already reaches the other servers, so a further one only serves to
-            // get past a silent server to later names. Any more would multiply the searches.
-            let is_needed = seen.is_empty() || !(is_retrying || plan.later.is_empty());
+            let plan = requests.recv().await?;
+            // The first backup already reaches the other servers, so a further one is only needed
+            // to reach later names.
+            let is_needed = seen.is_empty() || !plan.later.is_empty();
             if is_needed && !seen.contains(&plan.servers) {
                 seen.push(plan.servers.clone());
-                return Some((plan, (stalled, seen)));
+                return Some((plan, (requests, seen)));
             }
         }
     })
@@ -199,8 +192,8 @@ impl Search {
         slot: Option<SemaphorePermit<'a>>,
     ) -> BoxFuture<'a, Result<Found<'a>, NetError>> {
         Box::pin(async move {
-            let (stalls, stalled) = unbounded_channel();
-            self.with_backups(self.try_names(plan, stalls, slot), backup_plans(stalled)).await
+            let (backups, requests) = unbounded_channel();
+            self.with_backups(self.try_names(plan, backups, slot), useful_plans(requests)).await
         })
     }
 
@@ -223,7 +216,7 @@ impl Search {
     async fn try_names<'a>(
         &'a self,
         mut plan: Plan,
-        stalls: UnboundedSender<Stall>,
+        backups: UnboundedSender<Plan>,
         mut slot: Option<SemaphorePermit<'a>>,
     ) -> Result<Found<'a>, NetError> {
         let mut late = Late::default();
@@ -232,7 +225,7 @@ impl Search {
             let step = tokio::select! {
                 biased;
                 Some(records) = late.next_records() => Step::Found(records, None),
-                step = self.try_first_name(&plan, &stalls, &mut slot) => step,
+                step = self.try_first_name(&plan, &backups, &mut slot) => step,
             };
             let miss = match step {
                 Step::Found(records, pending) => {
@@ -269,11 +262,11 @@ impl Search {
     async fn try_first_name(
         &self,
         plan: &Plan,
-        stalls: &UnboundedSender<Stall>,
+        backups: &UnboundedSender<Plan>,
         slot: &mut Option<SemaphorePermit<'_>>,
     ) -> Step<'_> {
         if let Wanted::Only(kind) = plan.wanted {
-            return match self.query(plan.clone(), kind, stalls.clone()).await {
+            return match self.query(plan.clone(), kind, backups.clone()).await {
                 Ok(records) => Step::Found(records, None),
                 Err(miss) => Step::Missed(miss, None),
             };
@@ -281,16 +274,16 @@ impl Search {
 
         // A backup for the AAAA query mustn't repeat the A query, or it could overrule a denial.
         let v6_plan = Plan { wanted: Wanted::Only(RecordType::AAAA), ..plan.clone() };
-        let (v6_stalls, stalled) = unbounded_channel();
-        let v4 = self.query(plan.clone(), RecordType::A, stalls.clone());
-        let v6 = self.query(v6_plan, RecordType::AAAA, v6_stalls);
+        let (v6_backups, backup) = unbounded_channel();
+        let v4 = self.query(plan.clone(), RecordType::A, backups.clone());
+        let v6 = self.query(v6_plan, RecordType::AAAA, v6_backups);
         match select(v4, v6).await {
             Either::Left((Ok(records), other)) | Either::Right((Ok(records), other)) => {
                 Step::Found(records, Some(other))
             }
             Either::Left((Err(miss), query)) => {
                 let is_after_nxdomain = response_code(&miss.error) == Some(ResponseCode::NXDomain);
-                let late = LateQuery { query, is_after_nxdomain, stalled: Some(stalled) };
+                let late = LateQuery { query, is_after_nxdomain, backup: Some(backup) };
                 Step::Missed(miss, Some(late))
             }
             Either::Right((Err(v6_miss), v4)) => {

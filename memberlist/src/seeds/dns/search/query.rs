@@ -1,7 +1,6 @@
 //! Queries one name and record type, with retries and failover between servers.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -13,7 +12,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 
-use super::{Plan, Search, Stall};
+use super::{Plan, Search};
 use crate::seeds::dns::servers::{ATTEMPTS, is_unknown, response_code};
 
 /// How many queries may retry while an earlier attempt is pending. Each attempt holds up to three
@@ -30,12 +29,12 @@ pub(super) struct Miss {
 
 impl Search {
     /// Asks the servers in order for the plan's first name, until one returns records or denies
-    /// that there are any.
+    /// that there are any. If a server stays silent, `backups` gets the plan without it.
     pub(super) fn query(
         &self,
         plan: Plan,
         kind: RecordType,
-        stalls: UnboundedSender<Stall>,
+        backups: UnboundedSender<Plan>,
     ) -> Query<'_> {
         Box::pin(async move {
             let started = Instant::now();
@@ -45,15 +44,12 @@ impl Search {
                 // Even after a silent server, the next one gets enough time to deny the name.
                 let left = self.name_timeout().saturating_sub(started.elapsed());
                 let limit = left.max(self.max_silence());
-                let has_failed = AtomicBool::new(false);
-                let mut response =
-                    pin!(self.ask(server, &plan.first.name, kind, limit, &has_failed));
+                let mut response = pin!(self.ask(server, &plan.first.name, kind, limit));
                 let response = match timeout(self.max_silence(), &mut response).await {
                     Ok(response) => response,
                     Err(_) => {
-                        let is_retrying = has_failed.load(Ordering::Relaxed);
                         // A query can outlive its search, which then needs no backup.
-                        let _ = stalls.send(Stall { plan: plan.without(server), is_retrying });
+                        let _ = backups.send(plan.without(server));
                         response.await
                     }
                 };
@@ -82,7 +78,6 @@ impl Search {
         name: &Name,
         kind: RecordType,
         limit: Duration,
-        has_failed: &AtomicBool,
     ) -> Result<Vec<RData>, NetError> {
         let started = Instant::now();
         let mut attempts = (0..ATTEMPTS).map(|n| self.servers[server].query(name.clone(), kind, n));
@@ -107,10 +102,7 @@ impl Search {
 
             match timeout(left.min(self.timeout / 4), running.next()).await {
                 Ok(Some(Err(NetError::Timeout))) | Err(_) => {}
-                Ok(Some(Err(error))) if !is_unknown(&error) => {
-                    has_failed.store(true, Ordering::Relaxed);
-                    failure = error;
-                }
+                Ok(Some(Err(error))) if !is_unknown(&error) => failure = error,
                 Ok(Some(response)) => return response,
                 Ok(None) => return Err(failure),
             }

@@ -318,11 +318,10 @@ async fn a_single_name_gets_only_one_backup_search() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn servers_that_fail_slowly_do_not_multiply_the_searches() {
-    let outcome = look_up("seeds", SERVICES, &["*=servfail@250"; 3]).await;
-    assert_eq!(response_code(&outcome.error.unwrap()), Some(ResponseCode::ServFail));
-    // The searches use three, two and one servers for each of the four names.
-    assert_eq!((outcome.asked.len(), outcome.millis), ((3 + 2 + 1) * 4 * ATTEMPTS, 9000));
+async fn a_server_that_fails_slowly_is_skipped_too() {
+    const HICCUP: &str = "seeds.x=nxdomain@1100 seeds.y=servfail seeds.z=found@30";
+    check(&[HICCUP, "seeds.y=servfail@500 seeds.z=found"], "0:seeds.z", 2130).await;
+    check(&["seeds=found *=servfail@400", "seeds=nxdomain *=servfail@900"], "0:seeds", 5800).await;
 }
 
 #[tokio::test(start_paused = true)]
