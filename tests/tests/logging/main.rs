@@ -525,6 +525,27 @@ async fn a_seed_that_has_left_is_a_finding_at_once_but_a_warning_only_if_the_oth
     assert_eq!(join_warnings(&log).len(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_seed_that_has_left_does_not_hide_another_rejection() {
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let leaving = cluster.start_at(addr(1), Builder::new(Config::wan("leaving"))).await;
+    leaving.leave(Duration::from_secs(5)).await.unwrap();
+    let mut config = Config::wan("foreign");
+    config.label = "other".into();
+    let _foreign = cluster.start_at(addr(2), Builder::new(config)).await;
+    // The delay makes the other rejection arrive second.
+    let link = LinkConfig { delay: Duration::from_millis(100), ..LinkConfig::default() };
+    cluster.network().set_link(addr(2), addr(0), link);
+    cluster.network().partition(&[addr(0)], &[addr(3)]);
+    let _node = start_with_seeds(&cluster, Config::wan("a"), &[1, 2, 3]).await;
+
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let warnings = join_warnings(&log);
+    assert_eq!(warnings.len(), 1);
+    assert!(warnings[0].contains(&addr(2).to_string()), "{warnings:?}");
+}
+
 /// An application state that the test can replace.
 #[derive(Clone, Default)]
 struct State(Arc<Mutex<Bytes>>);
