@@ -150,7 +150,8 @@ impl Search {
     ) -> BoxStream<'_, Result<Vec<RData>, NetError>> {
         let plan = Plan::new(self.list.expand(name), (0..self.servers.len()).collect(), wanted);
         let results = async move {
-            // Taking the slots one by one could deadlock.
+            // Taking the slots one by one could deadlock. Neither `?` can return early, because we
+            // never close the semaphore, and the plan always contains the name as given.
             let mut slot = self.slots.acquire_many(2).await.ok()?;
             let found = match self.search(plan?, slot.split(1)).await {
                 Ok(found) => found,
@@ -185,7 +186,7 @@ impl Search {
         (earlier.unwrap_or(records), None)
     }
 
-    /// Tries the names, with a backup search if a server stays silent.
+    /// Tries the names, with a backup search if a server stays silent or keeps failing.
     fn search<'a>(
         &'a self,
         plan: Plan,

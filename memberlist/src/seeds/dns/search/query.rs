@@ -29,7 +29,7 @@ pub(super) struct Miss {
 
 impl Search {
     /// Asks the servers in order for the plan's first name, until one returns records or denies
-    /// that there are any. If a server stays silent, `backups` gets the plan without it.
+    /// that there are any. If a server is slow to do so, `backups` gets the plan without it.
     pub(super) fn query(
         &self,
         plan: Plan,

@@ -232,7 +232,7 @@ async fn an_address_is_not_held_back_until_the_lookup_times_out() {
 #[tokio::test(start_paused = true)]
 async fn a_large_service_uses_every_query_slot() {
     let hosts: Vec<_> = (0..300).map(|n| format!("node{n}.")).collect();
-    // The last slot is too few for a target's two queries.
+    // One slot stays unused, because a target needs two to start.
     assert_eq!(addresses(&hosts, "*/AAAA=silent *=address").await, (MAX_QUERIES - 1, 500));
     assert_eq!(addresses(&hosts, "*=address@100").await, (600, 1000));
     assert_eq!(addresses(&hosts, "*/A=address@100").await, (300, 500));
