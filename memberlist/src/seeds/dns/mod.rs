@@ -17,6 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt};
 use hickory_resolver::Hosts;
@@ -24,9 +25,10 @@ use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use self::search::{Search, Wanted, grace};
+use self::search::{ADDRESSES, SERVICES, SPARES, Search, grace};
 use self::servers::{NO_RECORDS, Servers, describe, is_unknown};
 use self::settings::Dns;
 use crate::seeds::target::{Target, Weighted};
@@ -40,17 +42,18 @@ pub(crate) mod settings;
 #[derive(Debug)]
 pub(crate) struct Lookup {
     settings: Dns,
+    spares: Arc<Semaphore>,
 }
 
 impl Lookup {
     pub(crate) fn new(settings: Dns) -> Self {
-        Self { settings }
+        Self { settings, spares: Arc::new(Semaphore::new(SPARES)) }
     }
 
     /// Looks up SRV records, and groups their targets by priority, preferred first.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
         let search = self.search(&self.sources().await?.servers?)?;
-        let mut results = search.records(&parse_name(host)?, Wanted::Only(RecordType::SRV));
+        let mut results = search.records(&parse_name(host)?, SERVICES);
         let Ok(Some(result)) = timeout(self.settings.timeout, results.next()).await else {
             return Err(self.no_answer());
         };
@@ -111,7 +114,8 @@ impl Lookup {
     }
 
     fn search(&self, servers: &Servers) -> Result<Search, String> {
-        Ok(Search::new(servers.clients()?, servers.search_list(), self.settings.timeout))
+        let spares = Arc::clone(&self.spares);
+        Ok(Search::new(servers.clients()?, servers.search_list(), self.settings.timeout, spares))
     }
 
     fn no_answer(&self) -> String {
@@ -168,7 +172,7 @@ impl Answers {
         for &target in targets {
             match parse_name(&target.host) {
                 Ok(name) => {
-                    let results = search.records(&name, Wanted::Addresses);
+                    let results = search.records(&name, ADDRESSES);
                     lookups.push(results.map(move |result| (result, target)));
                 }
                 Err(error) => self.error = Some(error),

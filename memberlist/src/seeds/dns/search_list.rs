@@ -1,5 +1,7 @@
 //! Expands a name with the host's search list, in the same order as glibc.
 
+use std::collections::HashSet;
+
 use hickory_resolver::config::ResolverConfig;
 use hickory_resolver::proto::rr::Name;
 
@@ -43,9 +45,10 @@ impl SearchList {
         }
         names.push(as_given.clone());
 
-        let mut candidates: Vec<Candidate> = Vec::new();
+        let mut seen = HashSet::new();
+        let mut candidates = Vec::new();
         for name in names {
-            if candidates.iter().all(|earlier| earlier.name != name) {
+            if seen.insert(name.clone()) {
                 candidates.push(Candidate { is_as_given: name == as_given, name });
             }
         }

@@ -25,17 +25,18 @@ use std::time::Duration;
 /// primary DNS suffix comes before the search list. `LOCALDOMAIN` and `RES_OPTIONS` only affect
 /// step 3.
 ///
-/// Unlike glibc, the node also starts a second search without a server that has been silent or
-/// failing for 1 s (by default, with two servers), and uses the first result. This may come from a
-/// later suffix or a fallback server, so write a seed in full if it exists under several suffixes,
-/// and set `servers` if the host's servers disagree about it. If a server only ignores IPv6
-/// queries, the next one gets them once no suffix has yielded an IPv4 address.
+/// Unlike glibc, the node skips a server while one of its queries has been unanswered or failing
+/// for 1 s (by default, with two servers), and once half the timeout has passed. The next server's
+/// records can then win, possibly under a later suffix, so write a seed in full if it exists under
+/// several suffixes, and set `servers` if the host's servers disagree about it. A server that
+/// responds within that second isn't skipped, even if the next one would be faster.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
 /// first answer took if that is longer. An IPv6 address that arrives meanwhile for an earlier
-/// suffix takes precedence, unless the node has skipped a silent server since. After NXDOMAIN, that
-/// suffix only gets 50 ms.
+/// suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms. If a server only ignores
+/// IPv6 queries, the next one gets them, but its response for an earlier suffix only counts if no
+/// suffix yields an IPv4 address.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

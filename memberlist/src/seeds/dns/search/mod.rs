@@ -5,116 +5,52 @@
 //! remaining suffixes, because the name might exist under this one while a later suffix leads to
 //! another cluster. The name as given is always tried.
 //!
-//! We wait less than glibc in two cases:
+//! All responses go into one [table], which decides what to ask next and which records win. The
+//! queries can therefore overlap without changing the result, and no server gets a query twice,
+//! apart from [retries](retry). We wait less than glibc in two cases:
 //!
-//! - If a server stays silent or keeps failing, a backup search continues without it, and the first
-//!   search to find records wins. The original search keeps running, because the server may just be
-//!   slow, and the next one is often a public fallback that doesn't know internal names. Backups
-//!   have their own backups, so `n` slow servers can cause up to `2^n - 1` concurrent searches.
+//! - While a server has an overdue query, the next one is asked too, and its records can win. The
+//!   first server's queries keep running, because it may just be slow, and the next one is often a
+//!   public fallback that doesn't know internal names.
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
-//!   after this search finds a later name. It only gets a backup once every A query has failed, so
-//!   that its silence can't let a fallback server overrule an IPv4 address from that search.
+//!   after a later name is found.
 
-use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, join, select};
+use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, StreamExt};
 use hickory_resolver::net::NetError;
-use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
-use self::late::{Late, LateQuery};
-use self::query::{MAX_OVERLAPS, Miss, Query, most_important};
-use super::search_list::{Candidate, SearchList};
-use super::servers::{MAX_QUERIES, NameServer, response_code};
+use self::table::{Leader, Outcome, Query, Rival, Table};
+use super::search_list::SearchList;
+use super::servers::{MAX_QUERIES, NameServer};
 
-mod late;
-mod query;
+mod retry;
+mod table;
 #[cfg(test)]
 mod tests;
 
+pub(super) const SERVICES: &[RecordType] = &[RecordType::SRV];
+/// Both types always come from the same name.
+pub(super) const ADDRESSES: &[RecordType] = &[RecordType::A, RecordType::AAAA];
+/// A lookup runs one attempt at a time for each target, server and record type. Any further one
+/// needs a spare, which all of a node's lookups share. An attempt holds up to three sockets, so an
+/// outage could otherwise exhaust the file descriptors.
+pub(super) const SPARES: usize = 16;
 const MIN_GRACE: Duration = Duration::from_millis(500);
-/// How many backups one search runs at once, not counting their own backups. One isn't enough,
-/// because a slow first server can start a backup that then hangs on a dead second one.
-const MAX_BACKUPS: usize = 2;
+/// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
+/// records.
+const NXDOMAIN_GRACE: Duration = Duration::from_millis(50);
 
 /// Returns how long to wait for further responses, given how long the first one took.
 pub(super) fn grace(first_response: Duration) -> Duration {
     first_response.max(MIN_GRACE)
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Wanted {
-    Only(RecordType),
-    /// Both A and AAAA records, which always come from the same name.
-    Addresses,
-}
-
-/// The names and servers that a search has yet to try.
-#[derive(Clone)]
-struct Plan {
-    first: Candidate,
-    later: Vec<Candidate>,
-    servers: Vec<usize>,
-    wanted: Wanted,
-}
-
-impl Plan {
-    fn new(names: Vec<Candidate>, servers: Vec<usize>, wanted: Wanted) -> Option<Self> {
-        let mut names = names.into_iter();
-        Some(Self { first: names.next()?, later: names.collect(), servers, wanted })
-    }
-
-    /// Returns what's left to try once the first name has failed.
-    fn after(mut self, miss: &Miss) -> Option<Self> {
-        if !miss.allows_next_suffix && !self.first.is_as_given {
-            self.later.retain(|name| name.is_as_given);
-        }
-        Self::new(self.later, self.servers, self.wanted)
-    }
-
-    fn without(&self, server: usize) -> Self {
-        let mut plan = self.clone();
-        plan.servers.retain(|other| *other != server);
-        plan
-    }
-}
-
-/// Yields at most one of the requested plans for each slow server.
-fn useful_plans(requests: UnboundedReceiver<Plan>) -> impl Stream<Item = Plan> {
-    stream::unfold((requests, Vec::new()), |(mut requests, mut seen)| async move {
-        loop {
-            let plan = requests.recv().await?;
-            // The first backup already reaches the other servers, so a further one is only needed
-            // to reach later names.
-            let is_needed = seen.is_empty() || !plan.later.is_empty();
-            if is_needed && !seen.contains(&plan.servers) {
-                seen.push(plan.servers.clone());
-                return Some((plan, (requests, seen)));
-            }
-        }
-    })
-}
-
-struct Found<'a> {
-    records: Vec<RData>,
-    /// The query for the other IP version, if it's still running.
-    pending: Option<Query<'a>>,
-    /// The queries for earlier names, which may still replace these records.
-    earlier: Late<'a>,
-}
-
-/// The result for one name.
-enum Step<'a> {
-    /// The records, and the query for the other IP version if it's still running.
-    Found(Vec<RData>, Option<Query<'a>>),
-    Missed(Miss, Option<LateQuery<'a>>),
 }
 
 pub(super) struct Search {
@@ -124,7 +60,7 @@ pub(super) struct Search {
     /// The timeout for the whole lookup, which the caller enforces.
     pub(super) timeout: Duration,
     slots: Semaphore,
-    overlaps: Semaphore,
+    spares: Arc<Semaphore>,
 }
 
 impl Search {
@@ -132,171 +68,169 @@ impl Search {
         servers: Vec<Box<dyn NameServer>>,
         list: SearchList,
         timeout: Duration,
+        spares: Arc<Semaphore>,
     ) -> Self {
-        let slots = Semaphore::new(MAX_QUERIES);
-        let overlaps = Semaphore::new(MAX_OVERLAPS);
-        Self { servers, list, started: Instant::now(), timeout, slots, overlaps }
+        // A target needs two slots to start, so the last one would otherwise stay unused.
+        let slots = Semaphore::new(MAX_QUERIES + 1);
+        Self { servers, list, started: Instant::now(), timeout, slots, spares }
     }
 
     /// Yields the records of the first name that has any, or else the most important error.
     ///
-    /// A and AAAA records are usually separate items, so the caller decides how long to wait for
-    /// both. Concurrent calls share [`MAX_QUERIES`] slots. Each takes two, and releases one once
-    /// it only waits for one IP version.
+    /// A and AAAA records are separate items, so the caller decides how long to wait for both.
+    /// Concurrent calls share [`MAX_QUERIES`] slots. Each takes two, and releases one once it only
+    /// waits for one IP version.
     pub(super) fn records(
         &self,
         name: &Name,
-        wanted: Wanted,
-    ) -> BoxStream<'_, Result<Vec<RData>, NetError>> {
-        let plan = Plan::new(self.list.expand(name), (0..self.servers.len()).collect(), wanted);
+        kinds: &'static [RecordType],
+    ) -> BoxStream<'_, Outcome> {
+        let table = Table::new(self.list.expand(name), self.servers.len(), kinds);
         let results = async move {
-            // Taking the slots one by one could deadlock. Neither `?` can return early, because we
-            // never close the semaphore, and the plan always contains the name as given.
-            let mut slot = self.slots.acquire_many(2).await.ok()?;
-            let found = match self.search(plan?, slot.split(1)).await {
-                Ok(found) => found,
-                Err(error) => return Some(stream::iter([Err(error)]).left_stream()),
-            };
+            // Taking the slots one by one could deadlock. We never close the semaphore.
+            let slots = self.slots.acquire_many(2).await.ok()?;
+            let started = self.started.elapsed();
+            let running = Vec::new();
+            let mut walk = Walk { search: self, table, running, slots, started, held_since: None };
 
-            let (records, pending) = self.settle(found).await;
-            let other_version = pending.map(|query| async move {
-                let _slot = slot;
-                query.await.map_err(|miss| miss.error)
-            });
-            let other_version = stream::iter(other_version).then(|query| query);
-            Some(stream::iter([Ok(records)]).chain(other_version).right_stream())
+            Some(match walk.first_records().await {
+                Ok(Leader { query, records, finder, .. }) => {
+                    let kind = kinds.iter().copied().find(|&kind| kind != query.kind);
+                    let other = async move { walk.other_version(query.name, kind?, finder).await };
+                    let other = other.into_stream().flat_map(stream::iter);
+                    stream::iter([records]).chain(other).map(Ok).left_stream()
+                }
+                Err(error) => stream::iter([Err(error)]).right_stream(),
+            })
         };
         results.map(stream::iter).flatten_stream().flatten().boxed()
     }
 
-    /// Gives earlier names their grace period. The other IP version gets its own at the same time,
-    /// so that the caller doesn't wait again.
-    async fn settle<'a>(&self, found: Found<'a>) -> (Vec<RData>, Option<Query<'a>>) {
-        let Found { mut records, pending, earlier } = found;
-        if earlier.queries.is_empty() {
-            return (records, pending);
-        }
+    /// Returns how long a dead server delays a lookup: 1 s with two servers and the default
+    /// timeout.
+    fn max_silence(&self) -> Duration {
+        self.timeout / 5 / u32::try_from(self.servers.len()).unwrap_or(u32::MAX).max(2)
+    }
+}
 
+struct Running<'a> {
+    query: Query,
+    outcome: BoxFuture<'a, Outcome>,
+    overdue_at: Duration,
+    spare: Option<SemaphorePermit<'a>>,
+}
+
+/// Runs the queries that a table asks for. All times count from the start of the lookup.
+struct Walk<'a> {
+    search: &'a Search,
+    table: Table,
+    running: Vec<Running<'a>>,
+    slots: SemaphorePermit<'a>,
+    started: Duration,
+    /// When records first had to wait for nothing but AAAA queries.
+    held_since: Option<Duration>,
+}
+
+impl Walk<'_> {
+    async fn first_records(&mut self) -> Result<Leader, NetError> {
+        loop {
+            let now = self.search.started.elapsed();
+            let overdue = self.overdue(now);
+            let open = self.table.open(&overdue);
+            let mut end = Duration::MAX;
+            if let Some(leader) = self.table.leader(&open, &overdue) {
+                end = self.end_of_wait(leader.rival, now);
+                if end <= now {
+                    return Ok(leader);
+                }
+            }
+
+            if open.is_empty() {
+                return Err(self.table.error());
+            }
+            self.send(open, now);
+            self.receive(now, end).await;
+        }
+    }
+
+    /// Shares the grace period with the earlier names, so that the caller doesn't wait twice.
+    async fn other_version(
+        mut self,
+        name: usize,
+        kind: RecordType,
+        finder: usize,
+    ) -> Option<Vec<RData>> {
+        self.running.retain(|it| it.query.kind == kind);
+        let end = self.held_since.map_or(Duration::MAX, |since| since + grace(since));
+        loop {
+            if let Some((_, records)) = self.table.records(name, kind) {
+                return Some(records.to_vec());
+            }
+
+            let now = self.search.started.elapsed();
+            let overdue = self.overdue(now);
+            let open = self.table.open_for(name, kind, &overdue);
+            if end <= now || !open.iter().any(|query| query.is_awaited(finder, &overdue)) {
+                return None;
+            }
+            self.send(open, now);
+            self.receive(now, end).await;
+        }
+    }
+
+    fn overdue(&self, now: Duration) -> Vec<Query> {
+        self.running.iter().filter(|it| it.overdue_at <= now).map(|it| it.query).collect()
+    }
+
+    fn end_of_wait(&mut self, rival: Option<Rival>, now: Duration) -> Duration {
+        let end = match rival {
+            None => now,
+            Some(Rival::AaaaAfterNxdomain) => *self.held_since.get_or_insert(now) + NXDOMAIN_GRACE,
+            Some(Rival::Aaaa) => {
+                let since = *self.held_since.get_or_insert(now);
+                since + grace(since)
+            }
+            Some(Rival::AOrSrv) => Duration::MAX,
+        };
         // The records would be lost if the lookup timed out meanwhile.
-        let elapsed = self.started.elapsed();
-        let grace = grace(elapsed).min((self.timeout / 10 * 9).saturating_sub(elapsed));
-        let other_version = async { timeout(grace, pending?).await.ok()?.ok() };
-        let (earlier, other_version) = join(earlier.earliest_records(grace), other_version).await;
-        records.extend(other_version.unwrap_or_default());
-        (earlier.unwrap_or(records), None)
+        end.min(self.search.timeout / 10 * 9)
     }
 
-    /// Tries the names, with a backup search if a server stays silent or keeps failing.
-    fn search<'a>(
-        &'a self,
-        plan: Plan,
-        slot: Option<SemaphorePermit<'a>>,
-    ) -> BoxFuture<'a, Result<Found<'a>, NetError>> {
-        Box::pin(async move {
-            let (backups, requests) = unbounded_channel();
-            self.with_backups(self.try_names(plan, backups, slot), useful_plans(requests)).await
-        })
-    }
+    /// Starts the open queries, as far as the spares allow.
+    fn send(&mut self, open: Vec<Query>, now: Duration) {
+        let search = self.search;
+        // A server that needs almost `max_silence` for every name mustn't use up the whole timeout.
+        let half_time = self.started + search.timeout / 2;
+        let overdue_at = half_time.min(now + search.max_silence());
+        for query in open {
+            if self.running.iter().any(|it| it.query == query) {
+                continue;
+            }
+            let regular = self.running.iter().filter(|it| it.spare.is_none()).map(|it| it.query);
+            let mut spare = None;
+            if query.shares_server(regular) {
+                let Ok(permit) = search.spares.try_acquire() else { continue };
+                spare = Some(permit);
+            }
+            let name = self.table.name(query).clone();
+            let outcome = search.ask(query.server, name, query.kind).boxed();
+            self.running.push(Running { query, outcome, overdue_at, spare });
+        }
 
-    /// Starts a further search for each plan, and returns the first records that any search finds.
-    async fn with_backups<'a>(
-        &'a self,
-        original: impl Future<Output = Result<Found<'a>, NetError>>,
-        plans: impl Stream<Item = Plan>,
-    ) -> Result<Found<'a>, NetError> {
-        let backups = plans.map(|plan| self.search(plan, None)).buffer_unordered(MAX_BACKUPS);
-        let mut found = pin!(backups.flat_map(stream::iter));
-        match select(pin!(original), found.next()).await {
-            Either::Left((Ok(found), _)) | Either::Right((Some(found), _)) => Ok(found),
-            Either::Left((Err(error), backup)) => backup.await.ok_or(error),
-            Either::Right((None, original)) => original.await,
+        let is_one_version = self.running.windows(2).all(|it| it[0].query.kind == it[1].query.kind);
+        if is_one_version && self.slots.num_permits() == 2 {
+            drop(self.slots.split(1));
         }
     }
 
-    /// Tries the names in order, and releases `slot` once only one IP version is left.
-    async fn try_names<'a>(
-        &'a self,
-        mut plan: Plan,
-        backups: UnboundedSender<Plan>,
-        mut slot: Option<SemaphorePermit<'a>>,
-    ) -> Result<Found<'a>, NetError> {
-        let mut late = Late::default();
-        let mut error = None;
-        let error = loop {
-            let step = tokio::select! {
-                biased;
-                Some(records) = late.next_records() => Step::Found(records, None),
-                step = self.try_first_name(&plan, &backups, &mut slot) => step,
-            };
-            let miss = match step {
-                Step::Found(records, pending) => {
-                    return Ok(Found { records, pending, earlier: late });
-                }
-                Step::Missed(miss, query) => {
-                    late.queries.extend(query);
-                    miss
-                }
-            };
-
-            let rest = plan.after(&miss);
-            let so_far = most_important(error, miss.error);
-            let Some(rest) = rest else { break so_far };
-            plan = rest;
-            error = Some(so_far);
-        };
-        drop(slot);
-
-        let backup_plan = late.backup_plan();
-        let original = async {
-            match late.next_records().await {
-                Some(records) => Ok(Found { records, pending: None, earlier: late }),
-                None => Err(match late.error {
-                    Some(late) => most_important(Some(error), late),
-                    None => error,
-                }),
-            }
-        };
-        self.with_backups(original, backup_plan.into_stream().flat_map(stream::iter)).await
-    }
-
-    /// Waits until the plan's first name has records, or its A query fails.
-    async fn try_first_name(
-        &self,
-        plan: &Plan,
-        backups: &UnboundedSender<Plan>,
-        slot: &mut Option<SemaphorePermit<'_>>,
-    ) -> Step<'_> {
-        if let Wanted::Only(kind) = plan.wanted {
-            return match self.query(plan.clone(), kind, backups.clone()).await {
-                Ok(records) => Step::Found(records, None),
-                Err(miss) => Step::Missed(miss, None),
-            };
-        }
-
-        // A backup for the AAAA query mustn't repeat the A query, or it could overrule a denial.
-        let v6_plan = Plan { wanted: Wanted::Only(RecordType::AAAA), ..plan.clone() };
-        let (v6_backups, backup) = unbounded_channel();
-        let v4 = self.query(plan.clone(), RecordType::A, backups.clone());
-        let v6 = self.query(v6_plan, RecordType::AAAA, v6_backups);
-        match select(v4, v6).await {
-            Either::Left((Ok(records), other)) | Either::Right((Ok(records), other)) => {
-                Step::Found(records, Some(other))
-            }
-            Either::Left((Err(miss), query)) => {
-                let is_after_nxdomain = response_code(&miss.error) == Some(ResponseCode::NXDomain);
-                let late = LateQuery { query, is_after_nxdomain, backup: Some(backup) };
-                Step::Missed(miss, Some(late))
-            }
-            Either::Right((Err(v6_miss), v4)) => {
-                *slot = None;
-                match v4.await {
-                    Ok(records) => Step::Found(records, None),
-                    Err(miss) => {
-                        let error = most_important(Some(miss.error), v6_miss.error);
-                        Step::Missed(Miss { error, ..miss }, None)
-                    }
-                }
-            }
+    /// Waits until a running query finishes or becomes overdue, or until `end`.
+    async fn receive(&mut self, now: Duration, end: Duration) {
+        let overdue_at = self.running.iter().map(|it| it.overdue_at);
+        let wake_at = overdue_at.filter(|&at| at > now).fold(end, Duration::min);
+        let outcomes = select_all(self.running.iter_mut().map(|it| &mut it.outcome));
+        if let Ok((outcome, position, _)) = timeout(wake_at - now, outcomes).await {
+            let query = self.running.remove(position).query;
+            self.table.insert(query, outcome);
         }
     }
 }

@@ -1,0 +1,208 @@
+//! The responses for one seed name so far, and what glibc's rules make of them.
+//!
+//! There is no I/O or clock here. The caller passes in the overdue queries, whose servers are then
+//! skipped for that record type.
+
+use hickory_resolver::net::NetError;
+use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
+
+use crate::seeds::dns::search_list::Candidate;
+use crate::seeds::dns::servers::{is_unknown, response_code};
+
+pub(super) type Outcome = Result<Vec<RData>, NetError>;
+type Cell<'a> = (Query, Option<&'a Outcome>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Query {
+    /// A position in the expanded search list.
+    pub(super) name: usize,
+    pub(super) server: usize,
+    pub(super) kind: RecordType,
+}
+
+impl Query {
+    /// Returns whether one of these queries has the same server and record type.
+    pub(super) fn shares_server(self, mut others: impl Iterator<Item = Self>) -> bool {
+        others.any(|other| (other.server, other.kind) == (self.server, self.kind))
+    }
+
+    fn is_skipped(self, overdue: &[Self]) -> bool {
+        self.shares_server(overdue.iter().copied())
+    }
+
+    /// Returns whether records from `finder` should wait for this query. A server's own queries
+    /// always count, or a slow response for one suffix would lose to a quick one for the next.
+    pub(super) fn is_awaited(self, finder: usize, overdue: &[Self]) -> bool {
+        self.server == finder || !self.is_skipped(overdue)
+    }
+}
+
+/// What could still replace some records, from the shortest wait to the longest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rival {
+    AaaaAfterNxdomain,
+    Aaaa,
+    AOrSrv,
+}
+
+/// The best records so far.
+pub(super) struct Leader {
+    pub(super) query: Query,
+    pub(super) records: Vec<RData>,
+    /// The server whose earlier queries are awaited even if they're overdue.
+    pub(super) finder: usize,
+    pub(super) rival: Option<Rival>,
+}
+
+pub(super) struct Table {
+    names: Vec<Candidate>,
+    servers: usize,
+    /// Only the first type, A or SRV, decides whether the search moves on to the next name.
+    kinds: &'static [RecordType],
+    /// The finished queries for each name.
+    outcomes: Vec<Vec<(Query, Outcome)>>,
+}
+
+impl Table {
+    pub(super) fn new(names: Vec<Candidate>, servers: usize, kinds: &'static [RecordType]) -> Self {
+        Self { outcomes: vec![Vec::new(); names.len()], names, servers, kinds }
+    }
+
+    pub(super) fn name(&self, query: Query) -> &Name {
+        &self.names[query.name].name
+    }
+
+    pub(super) fn insert(&mut self, query: Query, outcome: Outcome) {
+        self.outcomes[query.name].push((query, outcome));
+    }
+
+    /// Returns the unfinished queries that the result depends on, in search list order.
+    pub(super) fn open(&self, overdue: &[Query]) -> Vec<Query> {
+        let mut open = Vec::new();
+        let mut has_list_ended = false;
+        for (name, candidate) in self.names.iter().enumerate() {
+            if has_list_ended && !candidate.is_as_given {
+                continue;
+            }
+            open.extend(self.kinds.iter().flat_map(|&kind| self.open_for(name, kind, overdue)));
+
+            if self.found(name).any(|(query, _)| self.overruler(query).is_none()) {
+                break;
+            }
+            if !self.allows_next_suffix(name) {
+                let deciding = self.open_for(name, self.kinds[0], overdue);
+                if deciding.iter().any(|query| !query.is_skipped(overdue)) {
+                    break;
+                }
+                has_list_ended |= !candidate.is_as_given;
+            }
+        }
+        open
+    }
+
+    /// A server gets a name once all servers before it have failed or are skipped.
+    pub(super) fn open_for(&self, name: usize, kind: RecordType, overdue: &[Query]) -> Vec<Query> {
+        let mut open = Vec::new();
+        for (query, outcome) in self.row(name, kind) {
+            match outcome {
+                Some(Err(error)) if is_unknown(error) => break,
+                Some(Err(_)) => continue,
+                Some(Ok(_)) => {}
+                None => open.push(query),
+            }
+            if !query.is_skipped(overdue) {
+                break;
+            }
+        }
+        open
+    }
+
+    /// Prefers earlier names, and then earlier servers. [Overruled](Self::overruler) records
+    /// are the last resort.
+    pub(super) fn leader(&self, open: &[Query], overdue: &[Query]) -> Option<Leader> {
+        let rank = |query: Query| (self.overruler(query).is_some(), query.name, query.server);
+        let found = (0..self.names.len()).flat_map(|name| self.found(name));
+        let (query, records) = found.min_by_key(|&(query, _)| rank(query))?;
+
+        let ahead = open.iter().filter(|it| (false, it.name, it.server) < rank(query));
+        let overruler = self.overruler(query);
+        let may_overrule = |it: &Query| Some(it.server) == overruler && it.kind == self.kinds[0];
+        let rival_for = |finder| {
+            let awaited =
+                ahead.clone().filter(|it| it.is_awaited(finder, overdue) || may_overrule(it));
+            awaited.map(|&it| self.rival(it)).max()
+        };
+        // If several servers have the name, one that has finished the earlier names is enough.
+        let finders = self.outcomes[query.name].iter().filter(|(_, outcome)| outcome.is_ok());
+        let (rival, finder) = finders.map(|(it, _)| (rival_for(it.server), it.server)).min()?;
+        Some(Leader { query, records: records.to_vec(), finder, rival })
+    }
+
+    /// Returns the name's records from the first server that has any, unless an earlier one has
+    /// denied that.
+    pub(super) fn records(&self, name: usize, kind: RecordType) -> Option<(Query, &[RData])> {
+        let (query, outcome) = self.relevant(name, kind).last()?;
+        Some((query, outcome?.as_deref().ok()?))
+    }
+
+    fn found(&self, name: usize) -> impl Iterator<Item = (Query, &[RData])> {
+        self.kinds.iter().filter_map(move |&kind| self.records(name, kind))
+    }
+
+    /// Prefers the first failure, because a denial may only come from a wrong suffix or a fallback
+    /// server.
+    pub(super) fn error(&self) -> NetError {
+        let for_name = |name| self.kinds.iter().flat_map(move |&kind| self.relevant(name, kind));
+        let outcomes = (0..self.names.len()).flat_map(for_name);
+        let errors = outcomes.filter_map(|(_, outcome)| outcome?.as_ref().err());
+        errors.min_by_key(|error| is_unknown(error)).cloned().unwrap_or(NetError::NoConnections)
+    }
+
+    /// Yields each server's query, and its outcome if it has finished.
+    fn row(&self, name: usize, kind: RecordType) -> impl Iterator<Item = Cell<'_>> {
+        (0..self.servers).map(move |server| {
+            let query = Query { name, server, kind };
+            let finished = self.outcomes[name].iter().find(|(other, _)| *other == query);
+            (query, finished.map(|(_, outcome)| outcome))
+        })
+    }
+
+    /// Cuts off a row after the first server with records or a denial.
+    fn relevant(&self, name: usize, kind: RecordType) -> impl Iterator<Item = Cell<'_>> {
+        let is_final = |outcome: &Outcome| outcome.as_ref().err().is_none_or(is_unknown);
+        let last = self.row(name, kind).position(|(_, outcome)| outcome.is_some_and(is_final));
+        self.row(name, kind).take(last.map_or(self.servers, |last| last + 1))
+    }
+
+    /// Returns whether any server has sent this code for the name's A or SRV query.
+    fn has_response(&self, name: usize, code: ResponseCode) -> bool {
+        let outcomes = self.row(name, self.kinds[0]);
+        let mut errors = outcomes.filter_map(|(_, outcome)| outcome?.as_ref().err());
+        errors.any(|error| response_code(error) == Some(code))
+    }
+
+    fn allows_next_suffix(&self, name: usize) -> bool {
+        let codes = [ResponseCode::NXDomain, ResponseCode::NoError, ResponseCode::ServFail];
+        codes.into_iter().any(|code| self.has_response(name, code))
+    }
+
+    /// Returns an earlier server that has denied the A query for the name of these AAAA records.
+    /// Its later names come first, or a fallback server would choose the suffix whenever that
+    /// server drops AAAA queries.
+    fn overruler(&self, found: Query) -> Option<usize> {
+        let (query, outcome) = self.relevant(found.name, self.kinds[0]).last()?;
+        let is_denied = outcome?.as_ref().is_err_and(is_unknown);
+        (is_denied && query.server < found.server).then_some(query.server)
+    }
+
+    fn rival(&self, query: Query) -> Rival {
+        if query.kind == self.kinds[0] {
+            Rival::AOrSrv
+        } else if self.has_response(query.name, ResponseCode::NXDomain) {
+            Rival::AaaaAfterNxdomain
+        } else {
+            Rival::Aaaa
+        }
+    }
+}
