@@ -187,13 +187,12 @@ impl Table {
         codes.into_iter().any(|code| self.has_response(name, code))
     }
 
-    /// Returns an earlier server that has denied the A query for the name of these AAAA records.
-    /// Its later names come first, or a fallback server would choose the suffix whenever that
-    /// server drops AAAA queries.
+    /// Returns an earlier server that has settled the A query for the name of these AAAA records.
+    /// Its own records come first, even for a later name, or a fallback server would choose the
+    /// suffix whenever that server drops AAAA queries.
     fn overruler(&self, found: Query) -> Option<usize> {
-        let (query, outcome) = self.relevant(found.name, self.kinds[0]).last()?;
-        let is_denied = outcome?.as_ref().is_err_and(is_unknown);
-        (is_denied && query.server < found.server).then_some(query.server)
+        let (query, _) = self.relevant(found.name, self.kinds[0]).last()?;
+        (query.server < found.server).then_some(query.server)
     }
 
     fn rival(&self, query: Query) -> Rival {

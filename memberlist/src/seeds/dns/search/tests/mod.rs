@@ -1,9 +1,11 @@
+use std::future::ready;
+
 use hickory_resolver::proto::op::ResponseCode;
 
-use self::scripted::{look_up, parse, search_with};
+use self::scripted::{Log, look_up, parse, search_with};
 use super::*;
-use crate::seeds::dns::Answers;
-use crate::seeds::dns::servers::{ATTEMPTS, is_unknown, response_code};
+use crate::seeds::dns::servers::{ATTEMPTS, Servers, is_unknown, response_code};
+use crate::seeds::dns::{Answers, Dns, Lookup};
 use crate::seeds::target::Target;
 
 mod random;
@@ -66,6 +68,13 @@ async fn a_denial_is_not_repeated_to_the_next_server() {
         "{:?}",
         outcome.log.asked
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_further_name_or_server_is_asked_while_records_wait() {
+    let outcome = look_up("seeds", ADDRESSES, &["seeds.x/AAAA=silent seeds.y=found", ""]).await;
+    let expected = ["0:seeds.x/A", "0:seeds.x/AAAA", "0:seeds.y/A", "0:seeds.y/AAAA"];
+    assert_eq!(outcome.log.asked, expected);
 }
 
 #[tokio::test(start_paused = true)]
@@ -153,6 +162,36 @@ async fn a_large_service_uses_every_query_slot() {
     let stale = &hosts[..MAX_QUERIES];
     assert_eq!(addresses(stale, &["*/AAAA=silent node63=address"]).await, (1, 500));
     assert_eq!(addresses(stale, &["node63/A=address */A=silent"]).await, (1, 500));
+}
+
+/// Looks up 300 targets to the end, and returns the log.
+async fn large_service(servers: &[&str]) -> Log {
+    let (search, log) = search_with("", servers);
+    let lookups = (0..300).map(|n| search.records(&parse(&format!("node{n}.")), ADDRESSES));
+    assert!(stream::select_all(lookups).all(|result| ready(result.is_ok())).await);
+    std::mem::take(&mut *log.lock().unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_target_that_waited_for_a_slot_does_not_skip_the_first_server() {
+    let log = large_service(&["*=address@900", ""]).await;
+    assert!(log.asked.iter().all(|query| query.starts_with("0:")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_holds_one_attempt_per_server() {
+    let log = large_service(&["*=silent", "*/AAAA=silent *=address"]).await;
+    assert!(log.most_at_once <= 2 * (MAX_QUERIES + 1) + SPARES, "{}", log.most_at_once);
+}
+
+#[tokio::test]
+async fn the_lookups_of_a_node_share_the_spares() {
+    let lookup = Lookup::new(Dns::default());
+    let servers = Servers::read(&["127.0.0.1:1".parse().unwrap()], Duration::MAX).unwrap();
+    let [first, second] = [(); 2].map(|()| lookup.search(&servers).unwrap());
+
+    let _spare = first.spares.try_acquire().unwrap();
+    assert_eq!(second.spares.available_permits(), SPARES - 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -253,6 +292,13 @@ async fn a_long_list_of_silent_aaaa_queries_only_uses_the_spares() {
     let records = search.records(&parse("seeds"), ADDRESSES).next().await.unwrap().unwrap();
     assert_eq!(records[0].to_string(), "0:seeds/A");
     assert_eq!(log.lock().unwrap().most_at_once, 2 + SPARES);
+
+    // Once the query without a spare ends, the next one takes its place.
+    let rules = "seeds.s0/AAAA=nodata@100 seeds/AAAA=found */AAAA=silent";
+    let (search, _) = search_with(&suffixes[..=SPARES].join(" "), &[rules]);
+    let started = Instant::now();
+    assert!(search.records(&parse("seeds"), ADDRESSES).next().await.unwrap().is_ok());
+    assert_eq!(started.elapsed().as_millis(), 150);
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,6 +312,8 @@ async fn a_server_that_fails_slowly_is_skipped_too() {
 async fn a_slow_denial_counts_like_a_quick_one() {
     let outcome = look_up("seeds.", SERVICES, &["*=nxdomain@1100", "*=found@300"]).await;
     assert_eq!((outcome.found.as_str(), outcome.millis), ("", 1100));
+
+    let outcome = look_up("seeds.", SERVICES, &["*=nxdomain@1100", "*=refused"]).await;
     assert!(is_unknown(&outcome.error.unwrap()));
 
     check(&["seeds.x=nxdomain@1100 seeds.z=found@400", "*=found@300"], "0:seeds.z", 1500).await;
