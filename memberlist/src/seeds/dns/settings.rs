@@ -28,8 +28,8 @@ use std::time::Duration;
 /// Unlike glibc, the node skips a server while one of its queries has been unanswered or failing
 /// for 1 s (by default, with two servers), and once half the timeout has passed. The next server's
 /// records can then win, possibly under a later suffix, so write a seed in full if it exists under
-/// several suffixes, and set `servers` if the host's servers disagree about it. A server that
-/// responds within that second isn't skipped, even if the next one would be faster.
+/// several suffixes, and set `servers` if the host's servers disagree about it. Otherwise a slow
+/// server isn't skipped, so each suffix can cost up to that second.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the

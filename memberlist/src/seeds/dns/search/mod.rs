@@ -106,6 +106,14 @@ impl Search {
         results.map(stream::iter).flatten_stream().flatten().boxed()
     }
 
+    /// Leaves half of the spares for retries, because only those can end the wait after an outage.
+    fn spare_for_next_name(&self) -> Option<SemaphorePermit<'_>> {
+        if self.spares.available_permits() <= SPARES / 2 {
+            return None;
+        }
+        self.spares.try_acquire().ok()
+    }
+
     /// Returns how long a dead server delays a lookup: 1 s with two servers and the default
     /// timeout.
     fn max_silence(&self) -> Duration {
@@ -149,7 +157,7 @@ impl Walk<'_> {
                 return Err(self.table.error());
             }
             self.send(open, now);
-            self.receive(now, end).await;
+            self.receive(&overdue, now, end).await;
         }
     }
 
@@ -174,7 +182,7 @@ impl Walk<'_> {
                 return None;
             }
             self.send(open, now);
-            self.receive(now, end).await;
+            self.receive(&overdue, now, end).await;
         }
     }
 
@@ -209,8 +217,10 @@ impl Walk<'_> {
             let regular = self.running.iter().filter(|it| it.spare.is_none()).map(|it| it.query);
             let mut spare = None;
             if query.shares_server(regular) {
-                let Ok(permit) = search.spares.try_acquire() else { continue };
-                spare = Some(permit);
+                spare = search.spare_for_next_name();
+                if spare.is_none() {
+                    continue;
+                }
             }
             let name = self.table.name(query).clone();
             let outcome = search.ask(query.server, name, query.kind).boxed();
@@ -224,11 +234,12 @@ impl Walk<'_> {
     }
 
     /// Waits until a running query finishes or becomes overdue, or until `end`.
-    async fn receive(&mut self, now: Duration, end: Duration) {
-        let overdue_at = self.running.iter().map(|it| it.overdue_at);
-        let wake_at = overdue_at.filter(|&at| at > now).fold(end, Duration::min);
+    async fn receive(&mut self, overdue: &[Query], now: Duration, end: Duration) {
+        // After half the timeout, a query that has only just started is overdue already.
+        let others = self.running.iter().filter(|it| !overdue.contains(&it.query));
+        let wait = others.map(|it| it.overdue_at).fold(end, Duration::min).saturating_sub(now);
         let outcomes = select_all(self.running.iter_mut().map(|it| &mut it.outcome));
-        if let Ok((outcome, position, _)) = timeout(wake_at - now, outcomes).await {
+        if let Ok((outcome, position, _)) = timeout(wait, outcomes).await {
             let query = self.running.remove(position).query;
             self.table.insert(query, outcome);
         }

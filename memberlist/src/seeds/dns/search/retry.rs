@@ -1,10 +1,14 @@
 //! Repeats one query on one server.
 
+use std::pin::pin;
+
 use futures_util::StreamExt;
+use futures_util::future::Either::{Left, Right};
+use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::{Name, RecordType};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Search;
 use super::table::Outcome;
@@ -13,8 +17,8 @@ use crate::seeds::dns::servers::{ATTEMPTS, is_unknown};
 impl Search {
     /// Retries after a failure, and gives up after three quarters of the lookup's time.
     ///
-    /// An attempt times out after half the lookup's time, because the server may just be slow. If a
-    /// spare is left, the next attempt already starts after a quarter.
+    /// An attempt times out after half the lookup's time, because the server may just be slow. From a
+    /// quarter on, the next attempt starts as soon as there is a spare.
     pub(super) async fn ask(&self, server: usize, name: Name, kind: RecordType) -> Outcome {
         let started = Instant::now();
         let mut attempts = (0..ATTEMPTS).map(|n| self.servers[server].query(name.clone(), kind, n));
@@ -27,18 +31,18 @@ impl Search {
                 return Err(failure);
             }
 
-            if !running.is_empty() && spare.is_none() {
-                spare = self.spares.try_acquire().ok();
-            }
-            if running.is_empty() || spare.is_some() {
-                running.extend(attempts.next());
-            }
-
-            match timeout(left.min(self.timeout / 4), running.next()).await {
-                Ok(Some(Err(NetError::Timeout))) | Err(_) => {}
-                Ok(Some(Err(error))) if !is_unknown(&error) => failure = error,
-                Ok(Some(response)) => return response,
-                Ok(None) => return Err(failure),
+            running.extend(attempts.next());
+            let early_retry = pin!(async {
+                sleep(self.timeout / 4).await;
+                if spare.is_none() {
+                    spare = self.spares.acquire().await.ok();
+                }
+            });
+            match timeout(left, select(running.next(), early_retry)).await {
+                Ok(Left((Some(Err(NetError::Timeout)), _)) | Right(_)) => {}
+                Ok(Left((Some(Err(error)), _))) if !is_unknown(&error) => failure = error,
+                Ok(Left((Some(response), _))) => return response,
+                Ok(Left((None, _))) | Err(_) => return Err(failure),
             }
         }
     }

@@ -291,11 +291,11 @@ async fn a_long_list_of_silent_aaaa_queries_only_uses_the_spares() {
     let (search, log) = search_with(&suffixes.join(" "), &["*/AAAA=silent seeds=found"]);
     let records = search.records(&parse("seeds"), ADDRESSES).next().await.unwrap().unwrap();
     assert_eq!(records[0].to_string(), "0:seeds/A");
-    assert_eq!(log.lock().unwrap().most_at_once, 2 + SPARES);
+    assert_eq!(log.lock().unwrap().most_at_once, 2 + SPARES / 2);
 
     // Once the query without a spare ends, the next one takes its place.
     let rules = "seeds.s0/AAAA=nodata@100 seeds/AAAA=found */AAAA=silent";
-    let (search, _) = search_with(&suffixes[..=SPARES].join(" "), &[rules]);
+    let (search, _) = search_with(&suffixes[..=SPARES / 2].join(" "), &[rules]);
     let started = Instant::now();
     assert!(search.records(&parse("seeds"), ADDRESSES).next().await.unwrap().is_ok());
     assert_eq!(started.elapsed().as_millis(), 150);
@@ -336,12 +336,14 @@ async fn a_server_that_responds_is_not_overtaken() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_server_cannot_use_up_the_timeout_on_a_long_list() {
-    let suffixes = "a b c d e f g h i j k l";
-    let (search, _) = search_with(suffixes, &["*=nxdomain@900", "seeds.l=found"]);
-    let started = Instant::now();
-    let records = search.records(&parse("seeds"), SERVICES).next().await.unwrap().unwrap();
-    assert_eq!(records[0].to_string(), "1:seeds.l/SRV");
-    assert_eq!(started.elapsed().as_millis(), 5000);
+    const SLOW: &str = "*=nxdomain@600";
+    let suffixes: Vec<_> = (0..20).map(|n| format!("s{n}")).collect();
+    for servers in [&[SLOW, "seeds.s19=found"][..], &[SLOW, "*=silent", "seeds.s19=found"]] {
+        let (search, _) = search_with(&suffixes.join(" "), servers);
+        let started = Instant::now();
+        assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_ok());
+        assert_eq!(started.elapsed().as_millis(), 5000, "{servers:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -386,20 +388,20 @@ async fn an_outage_of_half_the_timeout_fails_no_lookup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_without_a_spare_is_retried_only_after_its_attempt_has_timed_out() {
-    for (rules, early, attempts) in [
-        ("*=silent<1000 *=found@10", SPARES, 60),
-        ("*=silent<4900 *=found", 0, 60 + SPARES),
-        ("*=found@3000", 30, 30 + SPARES),
+async fn many_seeds_share_the_spares_for_their_retries() {
+    for (rules, millis) in [
+        ("*=silent<2000 seeds.x=found@10", 2530),
+        ("*=silent<4900 seeds.x=found@10", 5010),
+        // An attempt isn't cancelled to make room for the next one.
+        ("seeds.x=found@3000 *=silent", 3000),
     ] {
-        let (search, log) = search_with("", &[rules]);
+        let (search, log) = search_with("x y z", &[rules]);
         let started = Instant::now();
-        let lookups = (0..30).map(|_| search.records(&parse("seeds."), SERVICES));
-        let results = stream::select_all(lookups).map(|result| result.map(|_| started.elapsed()));
-        let times: Vec<_> = results.map(Result::unwrap).collect().await;
+        let lookups = (0..30).map(|_| search.records(&parse("seeds"), SERVICES));
+        assert!(stream::select_all(lookups).all(|result| ready(result.is_ok())).await, "{rules}");
 
-        assert_eq!(times.iter().filter(|time| time.as_millis() < 5000).count(), early, "{rules}");
-        assert_eq!(log.lock().unwrap().asked.len(), attempts, "{rules}");
+        assert_eq!(started.elapsed().as_millis(), millis, "{rules}");
+        assert_eq!(log.lock().unwrap().most_at_once, 30 + SPARES, "{rules}");
     }
 }
 
