@@ -34,9 +34,9 @@ use std::time::Duration;
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
 /// first answer took if that is longer. An IPv6 address that arrives meanwhile for an earlier
-/// suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms. If a server only ignores
-/// IPv6 queries, the next one gets them, but its response for an earlier suffix only counts if no
-/// suffix yields an IPv4 address.
+/// suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms. If a server ignores IPv6
+/// queries, the next server's IPv6 addresses only count if no suffix yields an IPv4 address,
+/// because the two might belong to different clusters.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

@@ -94,10 +94,10 @@ impl Search {
             let mut walk = Walk { search: self, table, running, slots, started, held_since: None };
 
             Some(match walk.first_records().await {
-                Ok(Leader { query, records, finder, .. }) => {
+                Ok(Leader { query, records, .. }) => {
                     let kind = kinds.iter().copied().find(|&kind| kind != query.kind);
-                    let other = async move { walk.other_version(query.name, kind?, finder).await };
-                    let other = other.into_stream().flat_map(stream::iter);
+                    let other = kind.map(|kind| walk.other_version(Query { kind, ..query }));
+                    let other = stream::iter(other).filter_map(|records| records);
                     stream::iter([records]).chain(other).map(Ok).left_stream()
                 }
                 Err(error) => stream::iter([Err(error)]).right_stream(),
@@ -143,7 +143,8 @@ impl Walk<'_> {
     async fn first_records(&mut self) -> Result<Leader, NetError> {
         loop {
             let now = self.search.started.elapsed();
-            let overdue = self.overdue(now);
+            let overdue = self.running.iter().filter(|it| it.overdue_at <= now);
+            let overdue: Vec<_> = overdue.map(|it| it.query).collect();
             let open = self.table.open(&overdue);
             let mut end = Duration::MAX;
             if let Some(leader) = self.table.leader(&open, &overdue) {
@@ -157,37 +158,34 @@ impl Walk<'_> {
                 return Err(self.table.error());
             }
             self.send(open, now);
-            self.receive(&overdue, now, end).await;
+
+            // After half the timeout, a query that has only just started is overdue already.
+            let others = self.running.iter().filter(|it| !overdue.contains(&it.query));
+            let wake_at = others.map(|it| it.overdue_at).fold(end, Duration::min);
+            self.receive(wake_at.saturating_sub(now)).await;
         }
     }
 
-    /// Shares the grace period with the earlier names, so that the caller doesn't wait twice.
-    async fn other_version(
-        mut self,
-        name: usize,
-        kind: RecordType,
-        finder: usize,
-    ) -> Option<Vec<RData>> {
-        self.running.retain(|it| it.query.kind == kind);
+    /// Gets the other IP version from the server that had the records, or from the next one if it
+    /// fails. Silence isn't enough here, because the next server may know another cluster by this
+    /// name, and the node would join both.
+    async fn other_version(mut self, mut query: Query) -> Option<Vec<RData>> {
+        self.running.retain(|it| (it.query.name, it.query.kind) == (query.name, query.kind));
+        // This shares the earlier names' grace period, so that the caller doesn't wait twice.
         let end = self.held_since.map_or(Duration::MAX, |since| since + grace(since));
-        loop {
-            if let Some((_, records)) = self.table.records(name, kind) {
-                return Some(records.to_vec());
-            }
-
+        while query.server < self.search.servers.len() && !self.table.is_denied(query) {
             let now = self.search.started.elapsed();
-            let overdue = self.overdue(now);
-            let open = self.table.open_for(name, kind, &overdue);
-            if end <= now || !open.iter().any(|query| query.is_awaited(finder, &overdue)) {
-                return None;
+            match self.table.outcome(query) {
+                Some(Ok(records)) => return Some(records.clone()),
+                Some(Err(_)) => query.server += 1,
+                None if end <= now => break,
+                None => {
+                    self.send(vec![query], now);
+                    self.receive(end - now).await;
+                }
             }
-            self.send(open, now);
-            self.receive(&overdue, now, end).await;
         }
-    }
-
-    fn overdue(&self, now: Duration) -> Vec<Query> {
-        self.running.iter().filter(|it| it.overdue_at <= now).map(|it| it.query).collect()
+        None
     }
 
     fn end_of_wait(&mut self, rival: Option<Rival>, now: Duration) -> Duration {
@@ -233,11 +231,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Waits until a running query finishes or becomes overdue, or until `end`.
-    async fn receive(&mut self, overdue: &[Query], now: Duration, end: Duration) {
-        // After half the timeout, a query that has only just started is overdue already.
-        let others = self.running.iter().filter(|it| !overdue.contains(&it.query));
-        let wait = others.map(|it| it.overdue_at).fold(end, Duration::min).saturating_sub(now);
+    /// Records the next outcome, if one arrives in time.
+    async fn receive(&mut self, wait: Duration) {
         let outcomes = select_all(self.running.iter_mut().map(|it| &mut it.outcome));
         if let Ok((outcome, position, _)) = timeout(wait, outcomes).await {
             let query = self.running.remove(position).query;

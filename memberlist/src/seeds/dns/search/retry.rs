@@ -17,8 +17,8 @@ use crate::seeds::dns::servers::{ATTEMPTS, is_unknown};
 impl Search {
     /// Retries after a failure, and gives up after three quarters of the lookup's time.
     ///
-    /// An attempt times out after half the lookup's time, because the server may just be slow. From a
-    /// quarter on, the next attempt starts as soon as there is a spare.
+    /// An attempt gets half the lookup's time, because the server may just be slow. From a quarter
+    /// on, the next attempt starts as soon as there is a spare.
     pub(super) async fn ask(&self, server: usize, name: Name, kind: RecordType) -> Outcome {
         let started = Instant::now();
         let mut attempts = (0..ATTEMPTS).map(|n| self.servers[server].query(name.clone(), kind, n));

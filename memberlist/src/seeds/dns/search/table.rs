@@ -30,12 +30,6 @@ impl Query {
     fn is_skipped(self, overdue: &[Self]) -> bool {
         self.shares_server(overdue.iter().copied())
     }
-
-    /// Returns whether records from `finder` should wait for this query. A server's own queries
-    /// always count, or a slow response for one suffix would lose to a quick one for the next.
-    pub(super) fn is_awaited(self, finder: usize, overdue: &[Self]) -> bool {
-        self.server == finder || !self.is_skipped(overdue)
-    }
 }
 
 /// What could still replace some records, from the shortest wait to the longest.
@@ -50,8 +44,6 @@ pub(super) enum Rival {
 pub(super) struct Leader {
     pub(super) query: Query,
     pub(super) records: Vec<RData>,
-    /// The server whose earlier queries are awaited even if they're overdue.
-    pub(super) finder: usize,
     pub(super) rival: Option<Rival>,
 }
 
@@ -71,6 +63,17 @@ impl Table {
 
     pub(super) fn name(&self, query: Query) -> &Name {
         &self.names[query.name].name
+    }
+
+    pub(super) fn outcome(&self, query: Query) -> Option<&Outcome> {
+        let finished = self.outcomes[query.name].iter().find(|(other, _)| *other == query);
+        finished.map(|(_, outcome)| outcome)
+    }
+
+    /// Returns whether this server or an earlier one says that there are no such records.
+    pub(super) fn is_denied(&self, query: Query) -> bool {
+        let row = self.row(query.name, query.kind).take(query.server + 1);
+        row.filter_map(|(_, outcome)| outcome?.as_ref().err()).any(is_unknown)
     }
 
     pub(super) fn insert(&mut self, query: Query, outcome: Outcome) {
@@ -102,7 +105,7 @@ impl Table {
     }
 
     /// A server gets a name once all servers before it have failed or are skipped.
-    pub(super) fn open_for(&self, name: usize, kind: RecordType, overdue: &[Query]) -> Vec<Query> {
+    fn open_for(&self, name: usize, kind: RecordType, overdue: &[Query]) -> Vec<Query> {
         let mut open = Vec::new();
         for (query, outcome) in self.row(name, kind) {
             match outcome {
@@ -129,25 +132,27 @@ impl Table {
         let overruler = self.overruler(query);
         let may_overrule = |it: &Query| Some(it.server) == overruler && it.kind == self.kinds[0];
         let rival_for = |finder| {
-            let awaited =
-                ahead.clone().filter(|it| it.is_awaited(finder, overdue) || may_overrule(it));
+            // The server that has the records is never skipped, or its slow response for one suffix
+            // would lose to a quick one for the next.
+            let awaited = ahead
+                .clone()
+                .filter(|it| it.server == finder || !it.is_skipped(overdue) || may_overrule(it));
             awaited.map(|&it| self.rival(it)).max()
         };
+
         // If several servers have the name, one that has finished the earlier names is enough.
         let finders = self.outcomes[query.name].iter().filter(|(_, outcome)| outcome.is_ok());
-        let (rival, finder) = finders.map(|(it, _)| (rival_for(it.server), it.server)).min()?;
-        Some(Leader { query, records: records.to_vec(), finder, rival })
+        let rival = finders.map(|(it, _)| rival_for(it.server)).min()?;
+        Some(Leader { query, records: records.to_vec(), rival })
     }
 
-    /// Returns the name's records from the first server that has any, unless an earlier one has
+    /// Yields each type's records from the first server that has any, unless an earlier one has
     /// denied that.
-    pub(super) fn records(&self, name: usize, kind: RecordType) -> Option<(Query, &[RData])> {
-        let (query, outcome) = self.relevant(name, kind).last()?;
-        Some((query, outcome?.as_deref().ok()?))
-    }
-
     fn found(&self, name: usize) -> impl Iterator<Item = (Query, &[RData])> {
-        self.kinds.iter().filter_map(move |&kind| self.records(name, kind))
+        self.kinds.iter().filter_map(move |&kind| {
+            let (query, outcome) = self.relevant(name, kind).last()?;
+            Some((query, outcome?.as_deref().ok()?))
+        })
     }
 
     /// Prefers the first failure, because a denial may only come from a wrong suffix or a fallback
@@ -161,11 +166,8 @@ impl Table {
 
     /// Yields each server's query, and its outcome if it has finished.
     fn row(&self, name: usize, kind: RecordType) -> impl Iterator<Item = Cell<'_>> {
-        (0..self.servers).map(move |server| {
-            let query = Query { name, server, kind };
-            let finished = self.outcomes[name].iter().find(|(other, _)| *other == query);
-            (query, finished.map(|(_, outcome)| outcome))
-        })
+        let queries = (0..self.servers).map(move |server| Query { name, server, kind });
+        queries.map(|query| (query, self.outcome(query)))
     }
 
     /// Cuts off a row after the first server with records or a denial.

@@ -2,7 +2,7 @@ use std::future::ready;
 
 use hickory_resolver::proto::op::ResponseCode;
 
-use self::scripted::{Log, look_up, parse, search_with};
+use self::scripted::{look_up, parse, search_with};
 use super::*;
 use crate::seeds::dns::servers::{ATTEMPTS, Servers, is_unknown, response_code};
 use crate::seeds::dns::{Answers, Dns, Lookup};
@@ -164,24 +164,12 @@ async fn a_large_service_uses_every_query_slot() {
     assert_eq!(addresses(stale, &["node63/A=address */A=silent"]).await, (1, 500));
 }
 
-/// Looks up 300 targets to the end, and returns the log.
-async fn large_service(servers: &[&str]) -> Log {
-    let (search, log) = search_with("", servers);
-    let lookups = (0..300).map(|n| search.records(&parse(&format!("node{n}.")), ADDRESSES));
-    assert!(stream::select_all(lookups).all(|result| ready(result.is_ok())).await);
-    std::mem::take(&mut *log.lock().unwrap())
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_target_that_waited_for_a_slot_does_not_skip_the_first_server() {
-    let log = large_service(&["*=address@900", ""]).await;
-    assert!(log.asked.iter().all(|query| query.starts_with("0:")));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_slot_holds_one_attempt_per_server() {
-    let log = large_service(&["*=silent", "*/AAAA=silent *=address"]).await;
-    assert!(log.most_at_once <= 2 * (MAX_QUERIES + 1) + SPARES, "{}", log.most_at_once);
+    let (search, log) = search_with("", &["*=address@900", ""]);
+    let lookups = (0..300).map(|n| search.records(&parse(&format!("node{n}.")), ADDRESSES));
+    assert!(stream::select_all(lookups).all(|result| ready(result.is_ok())).await);
+    assert!(log.lock().unwrap().asked.iter().all(|query| query.starts_with("0:")));
 }
 
 #[tokio::test]
@@ -223,13 +211,17 @@ async fn the_next_server_gets_no_aaaa_query_while_an_a_query_may_succeed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_server_can_add_the_other_ip_version_but_not_replace_an_address() {
-    for servers in [
-        ["*/AAAA=silent seeds.y=found@1100", "seeds.y=found@300"],
-        ["*/AAAA=silent seeds.y=found@700", "seeds.y=found"],
+async fn the_other_ip_version_only_comes_from_the_next_server_after_a_failure() {
+    for (servers, found) in [
+        (&["*/AAAA=silent seeds.y=found@1100", "seeds.y=found@300"][..], "0:seeds.y/A"),
+        (&["*/AAAA=silent seeds.y=found@700", "seeds.y=found"], "0:seeds.y/A"),
+        (&["seeds.x/AAAA=found@1200 *=silent", "*=found@100"], "1:seeds.x/A 1:seeds.x/AAAA"),
+        (&["*/AAAA=found@1500 *=found@1100", ""], "0:seeds.x/A 0:seeds.x/AAAA"),
+        (&["*/AAAA=nodata@10 *=found", "*=found"], "0:seeds.x/A"),
+        (&["*/AAAA=servfail@10 *=found", "*=found"], "0:seeds.x/A 1:seeds.x/AAAA"),
+        (&["*/AAAA=servfail@10 *=found"], "0:seeds.x/A"),
     ] {
-        let outcome = look_up("seeds", ADDRESSES, &servers).await;
-        assert_eq!(outcome.found, "0:seeds.y/A 1:seeds.y/AAAA", "{servers:?}");
+        assert_eq!(look_up("seeds", ADDRESSES, servers).await.found, found, "{servers:?}");
     }
 }
 
@@ -288,9 +280,10 @@ async fn a_dead_server_is_not_awaited_for_the_other_ip_version() {
 #[tokio::test(start_paused = true)]
 async fn a_long_list_of_silent_aaaa_queries_only_uses_the_spares() {
     let suffixes: Vec<_> = (0..100).map(|n| format!("s{n}")).collect();
-    let (search, log) = search_with(&suffixes.join(" "), &["*/AAAA=silent seeds=found"]);
-    let records = search.records(&parse("seeds"), ADDRESSES).next().await.unwrap().unwrap();
-    assert_eq!(records[0].to_string(), "0:seeds/A");
+    let (search, log) = search_with(&suffixes.join(" "), &["seeds=found */AAAA=silent"]);
+    let results = search.records(&parse("seeds"), ADDRESSES);
+    let found: Vec<_> = results.map(|records| records.unwrap()[0].to_string()).collect().await;
+    assert_eq!(found, ["0:seeds/A", "0:seeds/AAAA"]);
     assert_eq!(log.lock().unwrap().most_at_once, 2 + SPARES / 2);
 
     // Once the query without a spare ends, the next one takes its place.
