@@ -16,6 +16,7 @@
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after a later name is found.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,9 +90,14 @@ impl Search {
         let results = async move {
             // Taking the slots one by one could deadlock. We never close the semaphore.
             let slots = self.slots.acquire_many(2).await.ok()?;
-            let started = self.started.elapsed();
-            let running = Vec::new();
-            let mut walk = Walk { search: self, table, running, slots, started, held_since: None };
+            let mut walk = Walk {
+                search: self,
+                table,
+                running: Vec::new(),
+                slots,
+                used: BTreeMap::new(),
+                held_since: None,
+            };
 
             Some(match walk.first_records().await {
                 Ok(Leader { query, records, .. }) => {
@@ -124,6 +130,7 @@ impl Search {
 struct Running<'a> {
     query: Query,
     outcome: BoxFuture<'a, Outcome>,
+    sent_at: Duration,
     overdue_at: Duration,
     spare: Option<SemaphorePermit<'a>>,
 }
@@ -134,7 +141,8 @@ struct Walk<'a> {
     table: Table,
     running: Vec<Running<'a>>,
     slots: SemaphorePermit<'a>,
-    started: Duration,
+    /// The total time that each server and record type took for queries that weren't overdue.
+    used: BTreeMap<(usize, RecordType), Duration>,
     /// When records first had to wait for nothing but AAAA queries.
     held_since: Option<Duration>,
 }
@@ -159,7 +167,7 @@ impl Walk<'_> {
             }
             self.send(open, now);
 
-            // After half the timeout, a query that has only just started is overdue already.
+            // A query that has just started is overdue already if `patience` returned zero.
             let others = self.running.iter().filter(|it| !overdue.contains(&it.query));
             let wake_at = others.map(|it| it.overdue_at).fold(end, Duration::min);
             self.receive(wake_at.saturating_sub(now)).await;
@@ -177,6 +185,7 @@ impl Walk<'_> {
             let now = self.search.started.elapsed();
             match self.table.outcome(query) {
                 Some(Ok(records)) => return Some(records.clone()),
+                Some(Err(NetError::Timeout)) => break,
                 Some(Err(_)) => query.server += 1,
                 None if end <= now => break,
                 None => {
@@ -205,9 +214,6 @@ impl Walk<'_> {
     /// Starts the open queries, as far as the spares allow.
     fn send(&mut self, open: Vec<Query>, now: Duration) {
         let search = self.search;
-        // A server that needs almost `max_silence` for every name mustn't use up the whole timeout.
-        let half_time = self.started + search.timeout / 2;
-        let overdue_at = half_time.min(now + search.max_silence());
         for query in open {
             if self.running.iter().any(|it| it.query == query) {
                 continue;
@@ -222,7 +228,8 @@ impl Walk<'_> {
             }
             let name = self.table.name(query).clone();
             let outcome = search.ask(query.server, name, query.kind).boxed();
-            self.running.push(Running { query, outcome, overdue_at, spare });
+            let overdue_at = now + self.patience(query);
+            self.running.push(Running { query, outcome, sent_at: now, overdue_at, spare });
         }
 
         let is_one_version = self.running.windows(2).all(|it| it[0].query.kind == it[1].query.kind);
@@ -231,11 +238,22 @@ impl Walk<'_> {
         }
     }
 
+    /// Returns how long a query may take before it's overdue. A server that needs almost
+    /// `max_silence` for every name only gets a quarter of the timeout for all of them.
+    fn patience(&self, query: Query) -> Duration {
+        let used = self.used.get(&(query.server, query.kind)).copied().unwrap_or_default();
+        self.search.max_silence().min((self.search.timeout / 4).saturating_sub(used))
+    }
+
     /// Records the next outcome, if one arrives in time.
     async fn receive(&mut self, wait: Duration) {
         let outcomes = select_all(self.running.iter_mut().map(|it| &mut it.outcome));
         if let Ok((outcome, position, _)) = timeout(wait, outcomes).await {
-            let query = self.running.remove(position).query;
+            let Running { query, sent_at, overdue_at, .. } = self.running.remove(position);
+            let now = self.search.started.elapsed();
+            if now < overdue_at {
+                *self.used.entry((query.server, query.kind)).or_default() += now - sent_at;
+            }
             self.table.insert(query, outcome);
         }
     }

@@ -1,7 +1,7 @@
 //! The responses for one seed name so far, and what glibc's rules make of them.
 //!
-//! There is no I/O or clock here. The caller passes in the overdue queries, whose servers are then
-//! skipped for that record type.
+//! There is no I/O or clock here. The caller passes in the overdue queries. Their servers are
+//! skipped for that record type, from that name on.
 
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::op::ResponseCode;
@@ -27,8 +27,10 @@ impl Query {
         others.any(|other| (other.server, other.kind) == (self.server, self.kind))
     }
 
+    /// An overdue query for a later name doesn't count. It may stem from an outage that has ended
+    /// since.
     fn is_skipped(self, overdue: &[Self]) -> bool {
-        self.shares_server(overdue.iter().copied())
+        self.shares_server(overdue.iter().copied().filter(|it| it.name <= self.name))
     }
 }
 

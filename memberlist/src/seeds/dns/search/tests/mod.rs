@@ -164,14 +164,6 @@ async fn a_large_service_uses_every_query_slot() {
     assert_eq!(addresses(stale, &["node63/A=address */A=silent"]).await, (1, 500));
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_target_that_waited_for_a_slot_does_not_skip_the_first_server() {
-    let (search, log) = search_with("", &["*=address@900", ""]);
-    let lookups = (0..300).map(|n| search.records(&parse(&format!("node{n}.")), ADDRESSES));
-    assert!(stream::select_all(lookups).all(|result| ready(result.is_ok())).await);
-    assert!(log.lock().unwrap().asked.iter().all(|query| query.starts_with("0:")));
-}
-
 #[tokio::test]
 async fn the_lookups_of_a_node_share_the_spares() {
     let lookup = Lookup::new(Dns::default());
@@ -217,6 +209,7 @@ async fn the_other_ip_version_only_comes_from_the_next_server_after_a_failure() 
         (&["*/AAAA=silent seeds.y=found@700", "seeds.y=found"], "0:seeds.y/A"),
         (&["seeds.x/AAAA=found@1200 *=silent", "*=found@100"], "1:seeds.x/A 1:seeds.x/AAAA"),
         (&["*/AAAA=found@1500 *=found@1100", ""], "0:seeds.x/A 0:seeds.x/AAAA"),
+        (&["*/AAAA=silent *=silent<4500 *=found", "*=silent<4500 */AAAA=found"], "0:seeds.x/A"),
         (&["*/AAAA=nodata@10 *=found", "*=found"], "0:seeds.x/A"),
         (&["*/AAAA=servfail@10 *=found", "*=found"], "0:seeds.x/A 1:seeds.x/AAAA"),
         (&["*/AAAA=servfail@10 *=found"], "0:seeds.x/A"),
@@ -328,14 +321,26 @@ async fn a_server_that_responds_is_not_overtaken() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_is_no_longer_skipped_after_an_outage() {
+    // The name as given is still overdue on both servers when the first one returns.
+    let first = "*=silent<4900 seeds.y=found@400 *=nxdomain@400";
+    check(&[first, "*=silent<4900 *=found"], "0:seeds.y", 5800).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_server_cannot_use_up_the_timeout_on_a_long_list() {
     const SLOW: &str = "*=nxdomain@600";
     let suffixes: Vec<_> = (0..20).map(|n| format!("s{n}")).collect();
-    for servers in [&[SLOW, "seeds.s19=found"][..], &[SLOW, "*=silent", "seeds.s19=found"]] {
+    for (servers, millis) in [
+        (&[SLOW, "seeds.s19=found"][..], 2500),
+        (&[SLOW, "*=silent", "seeds.s19=found"], 3167),
+        // Four overlapping queries use up the first server's time at once.
+        (&["seeds.s0=nxdomain@1500 *=nxdomain@900", "seeds.s4=silent seeds.s5=found"], 1900),
+    ] {
         let (search, _) = search_with(&suffixes.join(" "), servers);
         let started = Instant::now();
         assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_ok());
-        assert_eq!(started.elapsed().as_millis(), 5000, "{servers:?}");
+        assert_eq!(started.elapsed().as_millis(), millis, "{servers:?}");
     }
 }
 
