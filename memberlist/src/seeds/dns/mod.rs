@@ -5,8 +5,8 @@
 //! `_memberlist._udp.example.com`, is queried for SRV records (RFC 2782). A truncated answer is
 //! fetched again over TCP, so a name may have hundreds of addresses.
 //!
-//! We expand the [search list](search_list) and [try its names](search) ourselves, because hickory's
-//! rules differ from those of other programs on the host.
+//! We expand the [search list](search_list) and [try its names](search) ourselves, because
+//! hickory's rules differ from those of other programs on the host.
 //!
 //! Unless servers are configured explicitly, lookups fall back to the system resolver, which may
 //! know more names, for example through mDNS or a VPN on macOS.

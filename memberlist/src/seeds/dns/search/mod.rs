@@ -40,9 +40,9 @@ mod tests;
 pub(super) const SERVICES: &[RecordType] = &[RecordType::SRV];
 /// Both types always come from the same name.
 pub(super) const ADDRESSES: &[RecordType] = &[RecordType::A, RecordType::AAAA];
-/// A lookup runs one attempt at a time for each target, server and record type. Any further one
-/// needs a spare, which all of a node's lookups share. An attempt holds up to three sockets, so an
-/// outage could otherwise exhaust the file descriptors.
+/// While a server hasn't responded for a target and record type, a retry or a query for a later
+/// suffix needs a spare, which all of a node's lookups share. An attempt holds up to three sockets,
+/// so an outage could otherwise exhaust the file descriptors.
 pub(super) const SPARES: usize = 16;
 const MIN_GRACE: Duration = Duration::from_millis(500);
 /// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
@@ -220,7 +220,7 @@ impl Walk<'_> {
             }
             let regular = self.running.iter().filter(|it| it.spare.is_none()).map(|it| it.query);
             let mut spare = None;
-            if query.shares_server(regular) {
+            if query.is_behind(regular) {
                 spare = search.spare_for_next_name();
                 if spare.is_none() {
                     continue;
@@ -239,10 +239,10 @@ impl Walk<'_> {
     }
 
     /// Returns how long a query may take before it's overdue. A server that needs almost
-    /// `max_silence` for every name only gets a quarter of the timeout for all of them.
+    /// `max_silence` for every name gets no more time once it has used half the timeout.
     fn patience(&self, query: Query) -> Duration {
         let used = self.used.get(&(query.server, query.kind)).copied().unwrap_or_default();
-        self.search.max_silence().min((self.search.timeout / 4).saturating_sub(used))
+        if used < self.search.timeout / 2 { self.search.max_silence() } else { Duration::ZERO }
     }
 
     /// Records the next outcome, if one arrives in time.

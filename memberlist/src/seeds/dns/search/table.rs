@@ -22,15 +22,14 @@ pub(super) struct Query {
 }
 
 impl Query {
-    /// Returns whether one of these queries has the same server and record type.
-    pub(super) fn shares_server(self, mut others: impl Iterator<Item = Self>) -> bool {
-        others.any(|other| (other.server, other.kind) == (self.server, self.kind))
+    /// Returns whether one of these has the same server and type, and isn't for a later name. A
+    /// query for a later name may be left over from an outage, so it mustn't affect this one.
+    pub(super) fn is_behind(self, mut others: impl Iterator<Item = Self>) -> bool {
+        others.any(|it| (it.server, it.kind) == (self.server, self.kind) && it.name <= self.name)
     }
 
-    /// An overdue query for a later name doesn't count. It may stem from an outage that has ended
-    /// since.
     fn is_skipped(self, overdue: &[Self]) -> bool {
-        self.shares_server(overdue.iter().copied().filter(|it| it.name <= self.name))
+        self.is_behind(overdue.iter().copied())
     }
 }
 

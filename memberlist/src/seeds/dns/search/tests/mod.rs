@@ -308,6 +308,7 @@ async fn a_slow_denial_counts_like_a_quick_one() {
 #[tokio::test(start_paused = true)]
 async fn a_server_that_responds_is_not_overtaken() {
     check(&["seeds.z=found@800 *=nxdomain@800", "*=found"], "0:seeds.z", 2400).await;
+    check(&["seeds=found@200 *=nxdomain@900", "seeds=found"], "0:seeds", 2900).await;
 
     // The first server is only skipped until its overdue query ends.
     let recovers = "seeds.x=nxdomain@1100 seeds.y=found@100";
@@ -332,16 +333,25 @@ async fn a_slow_server_cannot_use_up_the_timeout_on_a_long_list() {
     const SLOW: &str = "*=nxdomain@600";
     let suffixes: Vec<_> = (0..20).map(|n| format!("s{n}")).collect();
     for (servers, millis) in [
-        (&[SLOW, "seeds.s19=found"][..], 2500),
-        (&[SLOW, "*=silent", "seeds.s19=found"], 3167),
-        // Four overlapping queries use up the first server's time at once.
-        (&["seeds.s0=nxdomain@1500 *=nxdomain@900", "seeds.s4=silent seeds.s5=found"], 1900),
+        (&[SLOW, "seeds.s19=found"][..], 5400),
+        (&[SLOW, "*=silent", "seeds.s19=found"], 6067),
+        (&["*=nxdomain@850", "seeds.s19=found@100 *=nxdomain@100"], 6500),
     ] {
         let (search, _) = search_with(&suffixes.join(" "), servers);
         let started = Instant::now();
         assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_ok());
         assert_eq!(started.elapsed().as_millis(), millis, "{servers:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_for_a_later_name_does_not_block_an_earlier_one() {
+    let servers = ["seeds.x=refused seeds.y=found seeds=silent", "*=nxdomain@1100"];
+    let (search, _) = search_with("x y z", &servers);
+    let _spares = search.spares.try_acquire_many(SPARES.try_into().unwrap()).unwrap();
+    let started = Instant::now();
+    assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_ok());
+    assert_eq!(started.elapsed().as_millis(), 1100);
 }
 
 #[tokio::test(start_paused = true)]
