@@ -26,11 +26,11 @@ use std::time::Duration;
 /// step 3.
 ///
 /// Unlike glibc, the node skips a server while one of its queries has been unanswered or failing
-/// for 1 s (by default, with two servers), or once its responses have taken half the timeout in
-/// total. Until then, each suffix can cost up to that second. Once a server is skipped, the next
-/// one's records can win, possibly under a later suffix. If a server returns an error for only one
-/// IP version, the node combines addresses from two servers. So write a seed in full if it exists
-/// under several suffixes, and set `servers` if the host's servers disagree about it.
+/// for 1 s (by default, with two servers). Otherwise it only gives up on a server just before the
+/// lookup would time out, so each suffix can cost up to that second. Once a server is skipped, the
+/// next one's records can win, possibly under a later suffix. If a server returns an error for only
+/// one IP version, the node combines addresses from two servers. So write a seed in full if it
+/// exists under several suffixes, and set `servers` if the host's servers disagree about it.
 ///
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the

@@ -6,8 +6,7 @@
 //! another cluster. The name as given is always tried.
 //!
 //! All responses go into one [table], which decides what to ask next and which records win. The
-//! queries can therefore overlap without changing the result, and no server gets a query twice,
-//! apart from [retries](retry). We wait less than glibc in two cases:
+//! queries can therefore overlap without changing the result. We wait less than glibc in two cases:
 //!
 //! - While a server has an overdue query, the next one is asked too, and its records can win. The
 //!   first server's queries keep running, because it may just be slow, and the next one is often a
@@ -16,7 +15,6 @@
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after a later name is found.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,9 +38,9 @@ mod tests;
 pub(super) const SERVICES: &[RecordType] = &[RecordType::SRV];
 /// Both types always come from the same name.
 pub(super) const ADDRESSES: &[RecordType] = &[RecordType::A, RecordType::AAAA];
-/// While a server hasn't responded for a target and record type, a retry or a query for a later
-/// suffix needs a spare, which all of a node's lookups share. An attempt holds up to three sockets,
-/// so an outage could otherwise exhaust the file descriptors.
+/// A lookup runs one attempt at a time for each target, server and record type. Any further one
+/// needs a spare, which all of a node's lookups share. An attempt holds up to three sockets, so an
+/// outage could otherwise exhaust the file descriptors.
 pub(super) const SPARES: usize = 16;
 const MIN_GRACE: Duration = Duration::from_millis(500);
 /// NXDOMAIN should rule out records of any type, but some servers send it for a name with only AAAA
@@ -90,14 +88,8 @@ impl Search {
         let results = async move {
             // Taking the slots one by one could deadlock. We never close the semaphore.
             let slots = self.slots.acquire_many(2).await.ok()?;
-            let mut walk = Walk {
-                search: self,
-                table,
-                running: Vec::new(),
-                slots,
-                used: BTreeMap::new(),
-                held_since: None,
-            };
+            let mut walk =
+                Walk { search: self, table, running: Vec::new(), slots, held_since: None };
 
             Some(match walk.first_records().await {
                 Ok(Leader { query, records, .. }) => {
@@ -130,7 +122,6 @@ impl Search {
 struct Running<'a> {
     query: Query,
     outcome: BoxFuture<'a, Outcome>,
-    sent_at: Duration,
     overdue_at: Duration,
     spare: Option<SemaphorePermit<'a>>,
 }
@@ -141,19 +132,20 @@ struct Walk<'a> {
     table: Table,
     running: Vec<Running<'a>>,
     slots: SemaphorePermit<'a>,
-    /// The total time that each server and record type took for queries that weren't overdue.
-    used: BTreeMap<(usize, RecordType), Duration>,
     /// When records first had to wait for nothing but AAAA queries.
     held_since: Option<Duration>,
 }
 
 impl Walk<'_> {
     async fn first_records(&mut self) -> Result<Leader, NetError> {
+        // A server that needs almost `max_silence` for every name could use up the timeout, so all
+        // servers are asked from this time on. The records still wait for the earlier servers.
+        let half_time = self.search.started.elapsed() + self.search.timeout / 2;
         loop {
             let now = self.search.started.elapsed();
             let overdue = self.running.iter().filter(|it| it.overdue_at <= now);
             let overdue: Vec<_> = overdue.map(|it| it.query).collect();
-            let open = self.table.open(&overdue);
+            let open = self.table.open(|query| now >= half_time || query.is_skipped(&overdue));
             let mut end = Duration::MAX;
             if let Some(leader) = self.table.leader(&open, &overdue) {
                 end = self.end_of_wait(leader.rival, now);
@@ -167,10 +159,9 @@ impl Walk<'_> {
             }
             self.send(open, now);
 
-            // A query that has just started is overdue already if `patience` returned zero.
-            let others = self.running.iter().filter(|it| !overdue.contains(&it.query));
-            let wake_at = others.map(|it| it.overdue_at).fold(end, Duration::min);
-            self.receive(wake_at.saturating_sub(now)).await;
+            let changes = self.running.iter().map(|it| it.overdue_at).chain([half_time]);
+            let wake_at = changes.filter(|&at| at > now).fold(end, Duration::min);
+            self.receive(wake_at - now).await;
         }
     }
 
@@ -218,18 +209,24 @@ impl Walk<'_> {
             if self.running.iter().any(|it| it.query == query) {
                 continue;
             }
-            let regular = self.running.iter().filter(|it| it.spare.is_none()).map(|it| it.query);
+            let is_regular =
+                |it: &Running| it.spare.is_none() && it.query.has_server_and_type_of(query);
             let mut spare = None;
-            if query.is_behind(regular) {
+            if let Some(regular) = self.running.iter().position(is_regular) {
                 spare = search.spare_for_next_name();
                 if spare.is_none() {
-                    continue;
+                    // The earlier name goes first, even if the later one has already started.
+                    if self.running[regular].query.name < query.name {
+                        continue;
+                    }
+                    self.running.remove(regular);
                 }
             }
+
             let name = self.table.name(query).clone();
             let outcome = search.ask(query.server, name, query.kind).boxed();
-            let overdue_at = now + self.patience(query);
-            self.running.push(Running { query, outcome, sent_at: now, overdue_at, spare });
+            let overdue_at = now + search.max_silence();
+            self.running.push(Running { query, outcome, overdue_at, spare });
         }
 
         let is_one_version = self.running.windows(2).all(|it| it[0].query.kind == it[1].query.kind);
@@ -238,22 +235,11 @@ impl Walk<'_> {
         }
     }
 
-    /// Returns how long a query may take before it's overdue. A server that needs almost
-    /// `max_silence` for every name gets no more time once it has used half the timeout.
-    fn patience(&self, query: Query) -> Duration {
-        let used = self.used.get(&(query.server, query.kind)).copied().unwrap_or_default();
-        if used < self.search.timeout / 2 { self.search.max_silence() } else { Duration::ZERO }
-    }
-
     /// Records the next outcome, if one arrives in time.
     async fn receive(&mut self, wait: Duration) {
         let outcomes = select_all(self.running.iter_mut().map(|it| &mut it.outcome));
         if let Ok((outcome, position, _)) = timeout(wait, outcomes).await {
-            let Running { query, sent_at, overdue_at, .. } = self.running.remove(position);
-            let now = self.search.started.elapsed();
-            if now < overdue_at {
-                *self.used.entry((query.server, query.kind)).or_default() += now - sent_at;
-            }
+            let query = self.running.remove(position).query;
             self.table.insert(query, outcome);
         }
     }

@@ -22,14 +22,13 @@ pub(super) struct Query {
 }
 
 impl Query {
-    /// Returns whether one of these has the same server and type, and isn't for a later name. A
-    /// query for a later name may be left over from an outage, so it mustn't affect this one.
-    pub(super) fn is_behind(self, mut others: impl Iterator<Item = Self>) -> bool {
-        others.any(|it| (it.server, it.kind) == (self.server, self.kind) && it.name <= self.name)
+    pub(super) fn has_server_and_type_of(self, other: Self) -> bool {
+        (self.server, self.kind) == (other.server, other.kind)
     }
 
-    fn is_skipped(self, overdue: &[Self]) -> bool {
-        self.is_behind(overdue.iter().copied())
+    /// An overdue query for a later name doesn't count, because it may be left over from an outage.
+    pub(super) fn is_skipped(self, overdue: &[Self]) -> bool {
+        overdue.iter().any(|it| it.has_server_and_type_of(self) && it.name <= self.name)
     }
 }
 
@@ -82,21 +81,22 @@ impl Table {
     }
 
     /// Returns the unfinished queries that the result depends on, in search list order.
-    pub(super) fn open(&self, overdue: &[Query]) -> Vec<Query> {
+    /// `is_slow` tells whether to continue with the next server without waiting for a query.
+    pub(super) fn open(&self, is_slow: impl Fn(Query) -> bool) -> Vec<Query> {
         let mut open = Vec::new();
         let mut has_list_ended = false;
         for (name, candidate) in self.names.iter().enumerate() {
             if has_list_ended && !candidate.is_as_given {
                 continue;
             }
-            open.extend(self.kinds.iter().flat_map(|&kind| self.open_for(name, kind, overdue)));
+            open.extend(self.kinds.iter().flat_map(|&kind| self.open_for(name, kind, &is_slow)));
 
             if self.found(name).any(|(query, _)| self.overruler(query).is_none()) {
                 break;
             }
             if !self.allows_next_suffix(name) {
-                let deciding = self.open_for(name, self.kinds[0], overdue);
-                if deciding.iter().any(|query| !query.is_skipped(overdue)) {
+                let deciding = self.open_for(name, self.kinds[0], &is_slow);
+                if !deciding.into_iter().all(&is_slow) {
                     break;
                 }
                 has_list_ended |= !candidate.is_as_given;
@@ -105,8 +105,13 @@ impl Table {
         open
     }
 
-    /// A server gets a name once all servers before it have failed or are skipped.
-    fn open_for(&self, name: usize, kind: RecordType, overdue: &[Query]) -> Vec<Query> {
+    /// A server gets a name once all servers before it have failed or are slow.
+    fn open_for(
+        &self,
+        name: usize,
+        kind: RecordType,
+        is_slow: impl Fn(Query) -> bool,
+    ) -> Vec<Query> {
         let mut open = Vec::new();
         for (query, outcome) in self.row(name, kind) {
             match outcome {
@@ -115,7 +120,7 @@ impl Table {
                 Some(Ok(_)) => {}
                 None => open.push(query),
             }
-            if !query.is_skipped(overdue) {
+            if !is_slow(query) {
                 break;
             }
         }

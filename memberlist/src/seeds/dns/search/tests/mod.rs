@@ -330,18 +330,34 @@ async fn a_server_is_no_longer_skipped_after_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_server_cannot_use_up_the_timeout_on_a_long_list() {
-    const SLOW: &str = "*=nxdomain@600";
+    const SLOW: &str = "seeds.s19=found@600 *=nxdomain@600";
     let suffixes: Vec<_> = (0..20).map(|n| format!("s{n}")).collect();
     for (servers, millis) in [
-        (&[SLOW, "seeds.s19=found"][..], 5400),
-        (&[SLOW, "*=silent", "seeds.s19=found"], 6067),
-        (&["*=nxdomain@850", "seeds.s19=found@100 *=nxdomain@100"], 6500),
+        (&[SLOW, "seeds.s19=found"][..], 6200),
+        (&[SLOW, "*=silent", "seeds.s19=found"], 9000),
+        (&["seeds.s19=found@850 *=nxdomain@850", "seeds.s19=found@100 *=nxdomain@100"], 7250),
     ] {
         let (search, _) = search_with(&suffixes.join(" "), servers);
         let started = Instant::now();
         assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_ok());
         assert_eq!(started.elapsed().as_millis(), millis, "{servers:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_server_keeps_its_precedence_after_half_the_timeout() {
+    let servers = ["seeds=found@200 *=nxdomain@900", "seeds=found *=nxdomain@900"];
+    let (search, _) = search_with("a b c d e f", &servers);
+    let records = search.records(&parse("seeds"), SERVICES).next().await.unwrap().unwrap();
+    assert_eq!(records[0].to_string(), "0:seeds/SRV");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_slot_does_not_cause_queries_to_the_next_server() {
+    let (search, log) = search_with("", &["*=address@900", ""]);
+    let lookups = (0..300).map(|n| search.records(&parse(&format!("node{n}.")), ADDRESSES));
+    assert!(stream::select_all(lookups).all(|result| ready(result.is_ok())).await);
+    assert!(log.lock().unwrap().asked.iter().all(|query| query.starts_with("0:")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -352,6 +368,13 @@ async fn a_query_for_a_later_name_does_not_block_an_earlier_one() {
     let started = Instant::now();
     assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_ok());
     assert_eq!(started.elapsed().as_millis(), 1100);
+
+    // The later query is cancelled, so the server still only has one.
+    let servers = ["seeds.x=refused *=silent", "seeds.x=nxdomain@1100 *=silent"];
+    let (search, log) = search_with("x y z", &servers);
+    let _spares = search.spares.try_acquire_many(SPARES.try_into().unwrap()).unwrap();
+    assert!(search.records(&parse("seeds"), SERVICES).next().await.unwrap().is_err());
+    assert_eq!(log.lock().unwrap().most_at_once, 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -84,7 +84,8 @@ async fn slow_and_dead_servers_neither_mix_names_nor_multiply_queries() {
         let names: Vec<_> = found.split(' ').map(|it| it.split([':', '/']).nth(1)).collect();
         assert!(names.iter().all(|name| *name == names[0]), "{found}: {scripts:?}");
         let count = |query| log.asked.iter().filter(|other| *other == query).count();
-        assert!(log.asked.iter().all(|query| count(query) <= ATTEMPTS), "{scripts:?}");
+        // A query starts again if it had to make room for an earlier name.
+        assert!(log.asked.iter().all(|query| count(query) <= 2 * ATTEMPTS), "{scripts:?}");
         assert!(log.most_at_once <= case.servers.len() * case.kinds.len() + SPARES, "{scripts:?}");
     }
 }
