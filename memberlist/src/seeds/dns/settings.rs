@@ -9,9 +9,10 @@ use std::time::Duration;
 ///
 /// 1. It looks for the name in `/etc/hosts`.
 /// 2. It queries the name servers from `/etc/resolv.conf` in order. The next server is queried only
-///    if a server reports an error or stays silent. If a server answers that the name does not
-///    exist, the later servers aren't queried. If a later server gives that answer, the node still
-///    waits for the earlier ones, so that a public fallback server cannot hide an internal name.
+///    if a server reports an error or stays silent, or after half the timeout. If a server answers
+///    that the name does not exist, the later servers don't count. If a later server gives that
+///    answer, the node still waits for the earlier ones, so that a public fallback server cannot
+///    hide an internal name.
 /// 3. If this gave no address, it asks the system's resolver, which may have more names, for
 ///    example through mDNS or a VPN.
 ///

@@ -6,7 +6,8 @@
 //! another cluster. The name as given is always tried.
 //!
 //! All responses go into one [table], which decides what to ask next and which records win. The
-//! queries can therefore overlap without changing the result. We wait less than glibc in two cases:
+//! queries can therefore overlap without changing the result. We wait less than glibc in these
+//! cases:
 //!
 //! - While a server has an overdue query, the next one is asked too, and its records can win. The
 //!   first server's queries keep running, because it may just be slow, and the next one is often a
@@ -14,6 +15,8 @@
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after a later name is found.
+//! - Just before the lookup would time out, records only wait for their own server's A or SRV
+//!   queries, and only if those aren't overdue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -197,6 +200,8 @@ impl Walk<'_> {
                 since + grace(since)
             }
             Some(Rival::AOrSrv) => Duration::MAX,
+            // This server may still have the name under an earlier suffix, for another cluster.
+            Some(Rival::OwnAndTimely) => return Duration::MAX,
         };
         // The records would be lost if the lookup timed out meanwhile.
         end.min(self.search.timeout / 10 * 9)

@@ -38,6 +38,8 @@ pub(super) enum Rival {
     AaaaAfterNxdomain,
     Aaaa,
     AOrSrv,
+    /// An A or SRV query that isn't overdue, on the server that has the records.
+    OwnAndTimely,
 }
 
 /// The best records so far.
@@ -143,7 +145,7 @@ impl Table {
             let awaited = ahead
                 .clone()
                 .filter(|it| it.server == finder || !it.is_skipped(overdue) || may_overrule(it));
-            awaited.map(|&it| self.rival(it)).max()
+            awaited.map(|&it| self.rival(it, it.server == finder && !it.is_skipped(overdue))).max()
         };
 
         // If several servers have the name, one that has finished the earlier names is enough.
@@ -203,9 +205,9 @@ impl Table {
         (query.server < found.server).then_some(query.server)
     }
 
-    fn rival(&self, query: Query) -> Rival {
+    fn rival(&self, query: Query, is_own_and_timely: bool) -> Rival {
         if query.kind == self.kinds[0] {
-            Rival::AOrSrv
+            if is_own_and_timely { Rival::OwnAndTimely } else { Rival::AOrSrv }
         } else if self.has_response(query.name, ResponseCode::NXDomain) {
             Rival::AaaaAfterNxdomain
         } else {

@@ -353,6 +353,29 @@ async fn a_slow_server_keeps_its_precedence_after_half_the_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn near_the_timeout_a_slow_server_is_no_longer_awaited() {
+    let suffixes: Vec<_> = (0..100).map(|n| format!("s{n}")).collect();
+    let (search, _) = search_with(&suffixes.join(" "), &["*=nxdomain@700", "seeds.s99=found"]);
+    let started = Instant::now();
+    let records = search.records(&parse("seeds"), SERVICES).next().await.unwrap().unwrap();
+    assert_eq!(records[0].to_string(), "1:seeds.s99/SRV");
+    assert_eq!(started.elapsed().as_millis(), 9000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn near_the_timeout_the_name_as_given_only_replaces_a_silent_suffix() {
+    for (rules, found) in [
+        ("seeds=found seeds.l=found@850 *=nxdomain@850", "0:seeds.l/SRV"),
+        ("seeds=found seeds.f=silent *=nxdomain@850", "0:seeds/SRV"),
+    ] {
+        let (search, _) = search_with("a b c d e f g h i j k l", &[rules]);
+        let mut results = search.records(&parse("seeds"), SERVICES);
+        let records = timeout(Duration::from_secs(11), results.next()).await.unwrap().unwrap();
+        assert_eq!(records.unwrap()[0].to_string(), found);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_wait_for_a_slot_does_not_cause_queries_to_the_next_server() {
     let (search, log) = search_with("", &["*=address@900", ""]);
     let lookups = (0..300).map(|n| search.records(&parse(&format!("node{n}.")), ADDRESSES));
