@@ -36,9 +36,12 @@ use std::time::Duration;
 /// IPv4 and IPv6 addresses need separate queries, and some networks never answer one of them. Once
 /// the node has an address, it therefore waits only 500 ms for the other answers, or as long as the
 /// first answer took if that is longer. An IPv6 address that arrives meanwhile for an earlier
-/// suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms. If a server ignores IPv6
-/// queries, the next server's IPv6 addresses only count if no suffix yields an IPv4 address,
-/// because the two might belong to different clusters.
+/// suffix takes precedence. After NXDOMAIN, that suffix only gets 50 ms. If a server returns one IP
+/// version and ignores the other, the next server doesn't fill the gap, because its addresses might
+/// belong to another cluster. Its IPv6 addresses only count if no suffix yields an IPv4 address.
+///
+/// An unanswered query holds up to three sockets. A lookup runs one query per host, server and IP
+/// version, and all of a node's lookups share 16 more for retries and later suffixes.
 ///
 /// Each SRV record names a target host and a port. The node contacts the targets with the lowest
 /// priority value, and the others only if none of these answers. Among targets of one priority, a

@@ -9,9 +9,9 @@
 //! queries can therefore overlap without changing the result. We wait less than glibc in these
 //! cases:
 //!
-//! - While a server has an overdue query, the next one is asked too, and its records can win. The
-//!   first server's queries keep running, because it may just be slow, and the next one is often a
-//!   public fallback that doesn't know internal names.
+//! - A query is *overdue* after [`Search::max_silence`]. Until it ends, the next server is asked
+//!   too, and its records can win. The first server's queries keep running, because it may just be
+//!   slow, and the next one is often a public fallback that doesn't know internal names.
 //! - Some networks drop AAAA queries, so we move on to the next name as soon as the A query fails.
 //!   The AAAA query keeps running, and still wins if it succeeds within a [grace period](grace)
 //!   after a later name is found.
@@ -126,6 +126,7 @@ struct Running<'a> {
     query: Query,
     outcome: BoxFuture<'a, Outcome>,
     overdue_at: Duration,
+    /// `None` for the one regular query that each server and record type may have.
     spare: Option<SemaphorePermit<'a>>,
 }
 
@@ -207,7 +208,8 @@ impl Walk<'_> {
         end.min(self.search.timeout / 10 * 9)
     }
 
-    /// Starts the open queries, as far as the spares allow.
+    /// Starts the open queries, as far as the spares allow, and releases a slot once only one IP
+    /// version is left.
     fn send(&mut self, open: Vec<Query>, now: Duration) {
         let search = self.search;
         for query in open {
@@ -241,6 +243,9 @@ impl Walk<'_> {
     }
 
     /// Records the next outcome, if one arrives in time.
+    ///
+    /// `select_all` panics if nothing is running, so call this only after `send` with at least one
+    /// query. That query has then started, or waits for one that is running.
     async fn receive(&mut self, wait: Duration) {
         let outcomes = select_all(self.running.iter_mut().map(|it| &mut it.outcome));
         if let Ok((outcome, position, _)) = timeout(wait, outcomes).await {

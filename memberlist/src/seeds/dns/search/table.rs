@@ -136,6 +136,7 @@ impl Table {
         let found = (0..self.names.len()).flat_map(|name| self.found(name));
         let (query, records) = found.min_by_key(|&(query, _)| rank(query))?;
 
+        // An open query counts as not overruled, so overruled records wait for every name.
         let ahead = open.iter().filter(|it| (false, it.name, it.server) < rank(query));
         let overruler = self.overruler(query);
         let may_overrule = |it: &Query| Some(it.server) == overruler && it.kind == self.kinds[0];

@@ -193,7 +193,7 @@ async fn the_next_server_gets_the_aaaa_queries_that_the_first_one_drops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_server_gets_no_aaaa_query_while_an_a_query_may_succeed() {
+async fn the_next_servers_aaaa_records_wait_while_an_a_query_may_succeed() {
     let first = "*/AAAA=silent seeds.z=found@600 *=nodata@600";
     let outcome = look_up("seeds", ADDRESSES, &[first, "*=found"]).await;
     assert!(outcome.found.starts_with("0:seeds.z/A"), "{}", outcome.found);

@@ -84,8 +84,9 @@ async fn slow_and_dead_servers_neither_mix_names_nor_multiply_queries() {
         let names: Vec<_> = found.split(' ').map(|it| it.split([':', '/']).nth(1)).collect();
         assert!(names.iter().all(|name| *name == names[0]), "{found}: {scripts:?}");
         let count = |query| log.asked.iter().filter(|other| *other == query).count();
-        // A query starts again if it had to make room for an earlier name.
-        assert!(log.asked.iter().all(|query| count(query) <= 2 * ATTEMPTS), "{scripts:?}");
+        // Once the spares for later names run out, a query can be cancelled and start again.
+        let starts = if log.most_at_once > SPARES / 2 { 2 } else { 1 };
+        assert!(log.asked.iter().all(|query| count(query) <= starts * ATTEMPTS), "{scripts:?}");
         assert!(log.most_at_once <= case.servers.len() * case.kinds.len() + SPARES, "{scripts:?}");
     }
 }
