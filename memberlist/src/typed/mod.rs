@@ -37,22 +37,21 @@
 //! - Types with `#[serde(tag)]`, `untagged` or `flatten` never decode.
 //! - A new variant at the end of an enum is safe. Older nodes get a [`DecodeError`] for it.
 //!
-//! This format also has two limits that [`msgpack`] doesn't:
-//!
-//! - Decoding counts each number at its full width towards [`MAX_VALUE_BYTES`], so a value can
-//!   encode but fail to decode. For example, 2.7 million small `u64` values encode to 2.7 MB, but
-//!   count as 21.6 MB.
-//! - Decoding doesn't limit the nesting depth. With a recursive type, 20 kB from a peer can
-//!   overflow the stack, which **aborts the process**. [`msgpack`] returns an error for such input.
+//! In this format, decoding counts each number at its full width towards [`MAX_VALUE_BYTES`], so a
+//! value can encode but fail to decode. For example, 2.7 million small `u64` values encode to
+//! 2.7 MB, but count as 21.6 MB.
 
+mod depth;
 pub mod msgpack;
 
 use std::any::type_name;
+use std::marker::PhantomData;
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::depth::Limited;
 use crate::UserMessage;
 
 /// The maximum size of an encoded value in bytes, which is also that of a reliable message: 20 MiB.
@@ -120,10 +119,11 @@ fn within_limit(encoded: Vec<u8>) -> Result<Bytes, EncodeError> {
 /// Decodes a value.
 ///
 /// # Errors
-/// Fails if the bytes are not exactly one value of this type.
+/// Fails if the bytes are not exactly one value of this type, or if it nests more than 256 levels
+/// deep. Each field, element and option's content is one level below its container.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let error = |reason| DecodeError { type_name: type_name::<T>(), len: bytes.len(), reason };
-    match bincode::serde::decode_from_slice(bytes, FORMAT) {
+    match bincode::serde::seed_decode_from_slice(Limited::new(PhantomData::<T>), bytes, FORMAT) {
         Ok((value, len)) if len == bytes.len() => Ok(value),
         Ok((_, len)) => Err(error(format!("only the first {len} bytes belong to the value"))),
         Err(cause) => Err(error(cause.to_string())),
@@ -156,6 +156,32 @@ mod tests {
         );
         assert!(decode::<(u64, bool)>(&encoded).is_err());
         assert!(decode::<String>(b"").is_err());
+    }
+
+    #[test]
+    fn nesting_beyond_the_limit_is_an_error() {
+        #[derive(serde::Deserialize)]
+        #[allow(dead_code, reason = "only its decoding matters")]
+        enum Nested {
+            Leaf,
+            Newtype(Box<Nested>),
+            Tuple(Box<Nested>, ()),
+            Struct { inner: Box<Nested> },
+            List(Vec<Nested>),
+            Map(std::collections::BTreeMap<u8, Nested>),
+        }
+        #[derive(serde::Deserialize)]
+        #[serde(transparent)]
+        struct Chain(#[allow(dead_code, reason = "as above")] Option<Box<Chain>>);
+
+        let nested = |level: &[u8], depth| [level.repeat(depth), vec![0]].concat();
+        assert!(decode::<Chain>(&nested(&[1], 256)).is_ok());
+        assert!(decode::<Chain>(&nested(&[1], 257)).is_err());
+        for level in [&[1][..], &[2], &[3], &[4, 1], &[5, 1, 7]] {
+            assert!(decode::<Nested>(&nested(level, 100)).is_ok(), "{level:?}");
+            let error = decode::<Nested>(&nested(level, 1_000_000)).err().unwrap();
+            assert!(error.reason.contains("more than 256 levels"), "{level:?}: {error}");
+        }
     }
 
     /// The length at the front is checked before memory is allocated.
