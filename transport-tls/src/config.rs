@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use crate::crypto::{hmac_sha256, provider};
 use crate::formats::{self, Input};
 use crate::own::{Own, put_own_certificate_first, unsupported_form};
-use crate::revocation::Revocations;
+use crate::revocation::{ListFile, Revocations};
 use crate::roots::Roots;
 use crate::verify::{ClusterVerifier, name_of};
 use crate::x509::Certificate;
@@ -82,15 +82,20 @@ impl TlsConfig {
     /// # Errors
     /// Returns a [`TlsError`] that says which input is wrong.
     pub fn from_pem(cert: &[u8], key: &[u8], ca: &[u8]) -> Result<Self, TlsError> {
-        Self::from_inputs(("the certificate", cert), ("the key", key), ("the CA", ca), None)?
-            .check_form()
+        Self::from_inputs(
+            ("the certificate", cert),
+            ("the key", key),
+            ("the CA", ca),
+            ListFile::None,
+        )?
+        .check_form()
     }
 
     pub(crate) fn from_inputs(
         cert: Input<'_>,
         key: Input<'_>,
         ca: Input<'_>,
-        crl: Option<Input<'_>>,
+        crl: ListFile<'_>,
     ) -> Result<Self, TlsError> {
         let chain = formats::certificates(cert)?;
         let private_key = formats::private_key(key)?;
@@ -103,11 +108,8 @@ impl TlsConfig {
         let known: Vec<_> =
             cas.iter().chain(&chain).filter_map(|it| Certificate::parse(it)).collect();
         let provider = provider();
-        let mut revocations = Revocations::new(provider.signature_verification_algorithms.all);
-        revocations.add(ca.0, formats::bundled_revocation_lists(ca)?, &known)?;
-        if let Some(crl) = crl {
-            revocations.add(crl.0, formats::revocation_lists(crl)?, &known)?;
-        }
+        let algorithms = provider.signature_verification_algorithms.all;
+        let revocations = Revocations::load(ca, crl, &known[..cas.len()], &known, algorithms)?;
 
         let roots = roots.with_revoked(revocations.find_revoked(&known));
         let verifier = ClusterVerifier::new(roots, revocations, &provider)?;

@@ -10,6 +10,7 @@ use rcgen::{
 };
 use webpki::BorrowedCertRevocationList;
 
+use crate::revocation::ListFile;
 use crate::x509::{Certificate, Signed};
 use crate::{TlsConfig, TlsError, crypto, formats};
 
@@ -99,7 +100,7 @@ impl ClusterCa {
         // the wrong one.
         let cert = ("the certificate", cert_pem.as_bytes());
         let key = ("the key", key_pem.as_bytes());
-        TlsConfig::from_inputs(cert, key, cert, None)?;
+        TlsConfig::from_inputs(cert, key, cert, ListFile::None)?;
         let issuer =
             Issuer::from_ca_cert_pem(cert_pem, KeyPair::try_from(&formats::private_key(key)?)?)?;
         Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned(), issuer })

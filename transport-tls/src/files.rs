@@ -5,6 +5,7 @@ use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::revocation::ListFile;
 use crate::{TlsConfig, TlsError};
 
 /// Each file's canonical path, modification time and length, or `None` if it's missing. Used to
@@ -39,7 +40,8 @@ impl TlsFiles {
     /// Uses `tls.crt`, `tls.key` and `ca.crt` in `dir`, the layout of a Kubernetes secret.
     ///
     /// Revocation lists are read from `ca.crl` whenever it exists, unless
-    /// [`with_crl`](Self::with_crl) sets another path.
+    /// [`with_crl`](Self::with_crl) sets another path. If that file disappears, a running transport
+    /// reports it, and keeps each list until its CA is removed.
     pub fn in_dir(dir: impl AsRef<Path>) -> Self {
         let file = |name| dir.as_ref().join(name);
         Self::new(file("tls.crt"), file("tls.key"), file("ca.crt")).with_crl_of_dir(dir)
@@ -84,6 +86,12 @@ impl TlsFiles {
     /// # Errors
     /// Fails like [`TlsConfig::from_pem_files`] and [`TlsConfig::bind_names`].
     pub fn load(&self) -> Result<TlsConfig, TlsError> {
+        self.load_after(None)
+    }
+
+    /// Reads the files to replace `current`, whose revocation lists stay if their file is gone.
+    pub(crate) fn load_after(&self, current: Option<&TlsConfig>) -> Result<TlsConfig, TlsError> {
+        let names: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
         let mut files: Vec<_> = self.paths.iter().map(|path| read(path)).collect();
         let has_no_crl = match files.get(3) {
             Some(Err(TlsError::Read { source, .. })) => source.kind() == NotFound,
@@ -94,9 +102,15 @@ impl TlsFiles {
         }
 
         let files: Vec<_> = files.into_iter().collect::<Result<_, _>>()?;
-        let inputs: Vec<_> =
-            files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
-        let tls = TlsConfig::from_inputs(inputs[0], inputs[1], inputs[2], inputs.get(3).copied())?;
+        let input = |at: usize| (names[at].as_str(), files[at].as_slice());
+        let crl = match current.and_then(|tls| tls.own.as_deref()) {
+            _ if files.len() > 3 => ListFile::Read(input(3)),
+            Some(own) if has_no_crl => {
+                ListFile::Missing { name: &names[3], last: own.verifier.revocations() }
+            }
+            _ => ListFile::None,
+        };
+        let tls = TlsConfig::from_inputs(input(0), input(1), input(2), crl)?;
         tls.check_form()?.bind_names(self.binds_names)
     }
 
@@ -109,8 +123,6 @@ impl TlsFiles {
     }
 }
 
-fn read(path: &Path) -> Result<(String, Vec<u8>), TlsError> {
-    let bytes =
-        fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
-    Ok((path.display().to_string(), bytes))
+fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
 }

@@ -202,7 +202,7 @@ impl Reloader {
     async fn read<R: Send + 'static>(
         &self,
         files: &TlsFiles,
-        read: fn(&TlsFiles) -> R,
+        read: impl FnOnce(&TlsFiles) -> R + Send + 'static,
     ) -> Result<R, TlsError> {
         let copy = files.clone();
         // Spawn on the transport's runtime, since the caller may be outside it.
@@ -215,7 +215,9 @@ impl Reloader {
 
     async fn load(&self, files: &TlsFiles, cause: Cause) -> Result<Reload, TlsError> {
         let mut loaded = self.0.loaded.lock().await;
-        let (versions, tls) = self.read(files, |files| (files.versions(), files.load())).await?;
+        let current = self.current();
+        let read = move |files: &TlsFiles| (files.versions(), files.load_after(current.as_ref()));
+        let (versions, tls) = self.read(files, read).await?;
 
         // Fixing a file's owner or mode doesn't change its version, so give unreadable files
         // versions that never match.
@@ -340,7 +342,8 @@ impl Reloader {
             state.checked = Some(check);
         }
 
-        status.reload_error = state.reload_error.clone();
+        let missing_list = || tls.own.as_ref()?.verifier.revocations().missing_file_error.clone();
+        status.reload_error = state.reload_error.clone().or_else(missing_list);
         state.rejections.retain(|(.., at)| at.elapsed() < MAX_REJECTION_AGE);
         status.rejections =
             state.rejections.iter().map(|(peer, text, _)| (*peer, text.clone())).collect();
@@ -350,11 +353,14 @@ impl Reloader {
     /// Warns, at most once an hour, if the certificate is invalid or expires soon. Transports call
     /// this periodically.
     ///
-    /// The first call after a load also warns of revocation lists of unknown CAs.
+    /// The first call after a load also warns of revocation lists of unknown CAs, or without a file.
     pub fn log_warnings(&self) {
         let Some(own) = self.current().and_then(|tls| tls.own) else { return };
 
         if !std::mem::replace(&mut lock(&self.0.state).has_checked_lists, true) {
+            if let Some(error) = &own.verifier.revocations().missing_file_error {
+                warn!(target: "memberlist", "{error}");
+            }
             for list in &own.verifier.revocations().of_unknown_cas {
                 warn!(
                     target: "memberlist",

@@ -3,42 +3,111 @@
 //! webpki picks one list by issuer name, which breaks if two CAs share a name, and it never checks
 //! trust anchors. Here, a list applies to certificates issued by the key that signed it.
 
+use std::sync::Arc;
+
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::{CertRevocationList, OwnedCertRevocationList, VerifiedPath};
 
 use crate::TlsError;
+use crate::formats::{self, Input};
 use crate::x509::{Algorithms, Certificate, Signed};
+
+/// Where a load gets its revocation lists, apart from those in the CA file.
+#[derive(Clone, Copy)]
+pub(crate) enum ListFile<'a> {
+    None,
+    Read(Input<'a>),
+    /// The file with this name doesn't exist, so the lists that it had in `last` stay in force.
+    Missing {
+        name: &'a str,
+        last: &'a Revocations,
+    },
+}
 
 #[derive(Debug)]
 struct List {
     der: CertificateRevocationListDer<'static>,
     parsed: CertRevocationList<'static>,
+    /// The keys of the trusted CAs that the list may concern: its signer if that is one of them,
+    /// and otherwise all, because any may have issued the intermediate CA that signed it.
+    trusted_keys: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Revocations {
-    lists: Vec<List>,
+    /// The lists in the CA file, followed by those of the list file.
+    lists: Vec<Arc<List>>,
+    in_ca_file: usize,
     algorithms: Algorithms,
     /// Describes each list that no known CA has signed, for warnings.
     pub(crate) of_unknown_cas: Vec<String>,
+    /// Set while lists stay in force although their file is gone.
+    pub(crate) missing_file_error: Option<String>,
 }
 
 impl Revocations {
     pub(crate) fn new(algorithms: Algorithms) -> Self {
-        Self { lists: Vec::new(), algorithms, of_unknown_cas: Vec::new() }
+        Self {
+            lists: Vec::new(),
+            in_ca_file: 0,
+            algorithms,
+            of_unknown_cas: Vec::new(),
+            missing_file_error: None,
+        }
+    }
+
+    /// Reads the lists in the CA file and in `file`. `known` holds the `trusted` CAs, and this
+    /// node's chain.
+    pub(crate) fn load(
+        ca: Input<'_>,
+        file: ListFile<'_>,
+        trusted: &[Certificate<'_>],
+        known: &[Certificate<'_>],
+        algorithms: Algorithms,
+    ) -> Result<Self, TlsError> {
+        let mut all = Self::new(algorithms);
+        all.add(ca.0, formats::bundled_revocation_lists(ca)?, trusted, known)?;
+        all.in_ca_file = all.lists.len();
+
+        match file {
+            ListFile::None => {}
+            ListFile::Read(crl) => {
+                all.add(crl.0, formats::revocation_lists(crl)?, trusted, known)?
+            }
+            ListFile::Missing { name, last } => all.keep(name, last, trusted),
+        }
+        Ok(all)
+    }
+
+    /// Adds the lists that `last` had from the file `name`, unless their CA is no longer trusted.
+    fn keep(&mut self, name: &str, last: &Self, trusted: &[Certificate<'_>]) {
+        let is_trusted = |key: &Vec<u8>| trusted.iter().any(|ca| ca.key == key);
+        for list in &last.lists[last.in_ca_file..] {
+            if list.trusted_keys.iter().any(is_trusted) {
+                self.lists.push(Arc::clone(list));
+            }
+        }
+
+        if self.lists.len() > self.in_ca_file {
+            self.missing_file_error = Some(format!(
+                "{name} is missing, so its last revocations stay in force only until this node \
+                 restarts; restore the file"
+            ));
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.lists.is_empty()
     }
 
-    /// Adds lists that were read from `what`. `known` holds the trusted CAs and this node's chain.
+    /// Adds lists that were read from `what`.
     ///
     /// A list from an unknown CA is kept, since a peer may present that CA as an intermediate.
-    pub(crate) fn add(
+    fn add(
         &mut self,
         what: &str,
         lists: Vec<CertificateRevocationListDer<'static>>,
+        trusted: &[Certificate<'_>],
         known: &[Certificate<'_>],
     ) -> Result<(), TlsError> {
         for (index, der) in lists.into_iter().enumerate() {
@@ -72,7 +141,14 @@ impl Revocations {
             if !is_known {
                 self.of_unknown_cas.push(what);
             }
-            self.lists.push(List { der, parsed });
+            let keys = trusted.iter().map(|ca| ca.key);
+            let signer =
+                keys.clone().find(|key| signed.is_signed_by(key, self.algorithms) == Some(true));
+            let trusted_keys = match signer {
+                Some(key) => vec![key.to_vec()],
+                None => keys.map(<[u8]>::to_vec).collect(),
+            };
+            self.lists.push(Arc::new(List { der, parsed, trusted_keys }));
         }
         Ok(())
     }

@@ -99,14 +99,65 @@ async fn the_list_of_a_directory_applies_when_it_appears() {
     reports.next().await.unwrap().unwrap_err();
     assert!(!admits());
 
-    // Only a missing list ends the revocations, and an unreadable one doesn't.
+    // Neither an unreadable file nor a missing one ends the revocations, but a new list does.
     fs::remove_file(dir.path().join("ca.crl")).unwrap();
     fs::create_dir(dir.path().join("ca.crl")).unwrap();
     assert!(matches!(reports.next().await, Some(Err(TlsError::Read { .. }))));
     assert!(!admits());
     fs::remove_dir(dir.path().join("ca.crl")).unwrap();
     reports.next().await.unwrap().unwrap();
+    assert!(!admits());
+    fs::write(dir.path().join("ca.crl"), ca.list(&[])).unwrap();
+    reports.next().await.unwrap().unwrap();
     assert!(admits());
+    assert_eq!(reloader.status().unwrap().reload_error, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_list_stays_in_force_and_is_reported_until_its_ca_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (old, new) = (Cert::root("old", DAY * 1000), Cert::root("new", DAY * 1000));
+    let intermediate = old.intermediate("only peers present it", 4);
+    write_node(dir.path(), &old, 2);
+    fs::write(dir.path().join("ca.crl"), old.list(&[3]) + &intermediate.list(&[5])).unwrap();
+    let files = TlsFiles::in_dir(dir.path());
+    let (node, reloader) = Node::start(files.load().unwrap());
+    let admits = |chain: &[&str]| accepts(&node.tls().unwrap(), chain);
+    let error = || reloader.status().unwrap().reload_error;
+
+    fs::remove_file(dir.path().join("ca.crl")).unwrap();
+    crate::common::logged();
+    reloader.reload_files(&files).await.unwrap();
+    assert!(error().unwrap().contains("ca.crl is missing"));
+    assert_eq!(crate::common::logged(), [error().unwrap()]);
+
+    // A new certificate and a second CA still load.
+    write_node(dir.path(), &new, 2);
+    fs::write(dir.path().join("ca.crt"), [&*old.pem, &new.pem].concat()).unwrap();
+    reloader.reload_files(&files).await.unwrap();
+    assert!(admits(&[&new.node(3).pem]) && admits(&[&old.node(6).pem]));
+    assert!(!admits(&[&old.node(3).pem]));
+    assert!(!admits(&[&intermediate.node(5).pem, &intermediate.pem]));
+    assert!(error().is_some());
+
+    fs::write(dir.path().join("ca.crt"), &new.pem).unwrap();
+    reloader.reload_files(&files).await.unwrap();
+    assert_eq!(error(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_in_the_ca_file_ends_with_its_removal_from_that_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Cert::root("CA", DAY * 1000);
+    write_node(dir.path(), &ca, 2);
+    fs::write(dir.path().join("ca.crt"), ca.pem.clone() + &ca.list(&[3])).unwrap();
+    let files = TlsFiles::in_dir(dir.path());
+    let (node, reloader) = Node::start(files.load().unwrap());
+
+    write_node(dir.path(), &ca, 2);
+    reloader.reload_files(&files).await.unwrap();
+    assert!(accepts(&node.tls().unwrap(), &[&ca.node(3).pem]));
+    assert_eq!(reloader.status().unwrap().reload_error, None);
 }
 
 #[tokio::test(start_paused = true)]
