@@ -20,11 +20,12 @@
 use std::error::Error;
 use std::io::BufRead;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
 use memberlist::{Builder, Config, Event, Member, Memberlist, NodeState, net::NetTransport};
-use memberlist::{Messages, Subscription, UserMessage};
+use memberlist::{Encryption, Messages, Subscription, UserMessage};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -46,6 +47,9 @@ struct Flags {
     /// The address of a member.
     #[arg(long, requires = "name")]
     join: Option<String>,
+    /// A file with the key that all members share. Required unless --bind is a loopback address.
+    #[arg(long, requires = "name")]
+    key_file: Option<PathBuf>,
 }
 
 struct Person {
@@ -60,7 +64,11 @@ struct Person {
 async fn main() -> Result<(), Failure> {
     let flags = Flags::parse();
     match (flags.name, flags.bind) {
-        (Some(name), Some(bind)) => chat(&name, bind, flags.join).await,
+        (Some(name), Some(bind)) => {
+            let mut config = Config::lan(name);
+            config.encryption = flags.key_file.map(Encryption::from_join_key_file).transpose()?;
+            chat(config, bind, flags.join).await
+        }
         _ => demonstrate().await,
     }
 }
@@ -68,9 +76,9 @@ async fn main() -> Result<(), Failure> {
 /// Runs three nodes in one process.
 async fn demonstrate() -> Result<(), Failure> {
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let mut ada = Person::start("ada", any_port).await?;
-    let mut bob = Person::start("bob", any_port).await?;
-    let mut eve = Person::start("eve", any_port).await?;
+    let mut ada = Person::start(Config::lan("ada"), any_port).await?;
+    let mut bob = Person::start(Config::lan("bob"), any_port).await?;
+    let mut eve = Person::start(Config::lan("eve"), any_port).await?;
     let seed = ada.node.addr().to_string();
     bob.node.join([&seed]).await?;
     eve.node.join([&seed]).await?;
@@ -100,12 +108,16 @@ async fn demonstrate() -> Result<(), Failure> {
 }
 
 /// Runs the chat for the person at the keyboard.
-async fn chat(name: &str, bind: SocketAddr, seed: Option<String>) -> Result<(), Failure> {
-    let mut person = Person::start(name, bind).await?;
+async fn chat(config: Config, bind: SocketAddr, seed: Option<String>) -> Result<(), Failure> {
+    let mut person = Person::start(config, bind).await?;
     if let Some(seed) = seed {
         person.node.join([seed]).await?;
     }
-    println!("You are {name} at {}. /to NAME text, /who, /quit", person.node.addr());
+    println!(
+        "You are {} at {}. /to NAME text, /who, /quit",
+        person.node.name(),
+        person.node.addr()
+    );
     let mut typed = typed_lines();
     loop {
         let line = tokio::select! {
@@ -127,8 +139,8 @@ async fn chat(name: &str, bind: SocketAddr, seed: Option<String>) -> Result<(), 
 }
 
 impl Person {
-    async fn start(name: &str, bind: SocketAddr) -> Result<Self, Failure> {
-        let (builder, messages) = Builder::new(Config::lan(name)).messages();
+    async fn start(config: Config, bind: SocketAddr) -> Result<Self, Failure> {
+        let (builder, messages) = Builder::new(config).messages();
         let node = builder.start(NetTransport::bind_addr(bind)?).await?;
         let (sender, lines) = mpsc::unbounded_channel();
         tokio::spawn(print_events(node.subscribe(), messages, sender));

@@ -165,6 +165,11 @@ mod unix {
             MAX_PACKET_BYTES
         }
 
+        // Without this, a node would require keys, because its address looks like a network's.
+        fn is_loopback_only(&self) -> bool {
+            true
+        }
+
         async fn close(&self) {
             self.unlink();
             // Close the streams that were not accepted. Otherwise their peers would wait until the

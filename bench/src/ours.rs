@@ -123,6 +123,7 @@ impl Implementation for Ours {
         if let Some(interval_ms) = self.options.probe_interval_ms {
             config.protocol.probe_interval = Duration::from_millis(interval_ms);
         }
+        config.insecure = !spec.encrypted;
         if spec.encrypted {
             let key = SecretKey::from_bytes(&KEY[..16]).map_err(|error| error.to_string())?;
             config.encryption = Some(Encryption::new(Keyring::new(key)));

@@ -35,7 +35,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use clap::Parser;
-use memberlist::{Builder, Config, Memberlist, Messages};
+use memberlist::{Builder, Config, Encryption, Memberlist, Messages};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::net::TcpListener;
 
@@ -63,6 +63,9 @@ struct Flags {
     /// The cluster address of any other process.
     #[arg(long)]
     join: Vec<String>,
+    /// A file with the cluster's key. Required unless --bind is a loopback address.
+    #[arg(long)]
+    key_file: Option<PathBuf>,
 }
 
 struct Service {
@@ -137,6 +140,7 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
     let mut config = Config::lan(name);
     // The node retries while it is alone, so the processes can start in any order.
     config.seeds = flags.join;
+    config.encryption = flags.key_file.map(Encryption::from_join_key_file).transpose()?;
     let (builder, messages) = Builder::new(config).messages();
     let node = builder.bind(flags.bind).await?;
     node.set_state("http", http.to_string()).await?;

@@ -5,10 +5,13 @@
 //! [`memberlist`](memberlist::Memberlist), so a Rust process can join a pool of Serf agents.
 //!
 //! ```no_run
+//! use memberlist::Encryption;
 //! use memberlist_serf::{Answer, Config, Event, QueryOptions, Serf};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let node = Serf::bind("0.0.0.0:7946", Config::new("web-3")).await?;
+//! let mut config = Config::new("web-3");
+//! config.memberlist.encryption = Some(Encryption::from_file("keyring.json", Vec::new())?);
+//! let node = Serf::bind("0.0.0.0:7946", config).await?;
 //! let mut events = node.subscribe();
 //! node.join("10.0.0.1:7946").await?;
 //! node.send_event("deploy", "v7")?;

@@ -85,9 +85,9 @@ impl<T: Transport> Serf<T> {
         settings.seeds.extend(others);
         let shared = Arc::new(Shared::new(pool, settings.protocol.retransmit_mult));
         let subscriptions = [(); N].map(|()| Subscription::to(&shared));
-        let keyring = settings.encryption.as_ref().map(|encryption| encryption.keyring.clone());
         let hooks = Hooks(Arc::clone(&shared));
         let node = Builder::new(settings).delegate(hooks).start(transport).await?;
+        let keyring = node.keys().map(|keys| keys.keyring());
         let snapshot_file = SnapshotFile { content: snapshot, ..SnapshotFile::default() }.into();
         let serf = Self { inner: Arc::new(Inner { node, shared, keyring, config, snapshot_file }) };
         serf.update_own_member();

@@ -67,6 +67,8 @@ impl Setup {
         if self.wire_format() != WireFormat::Native {
             config.protocol.wire_format = self.wire_format();
         }
+        // The transport can't know that the harness listens on loopback.
+        config.insecure |= self == Self::Streams;
         if self.has_keys() {
             config.encryption.get_or_insert_with(|| Encryption::new(keyring(&[1])));
         }

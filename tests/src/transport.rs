@@ -63,6 +63,11 @@ pub trait Hooks: Send + Sync + 'static {
         None
     }
 
+    /// Returns the tape on which the bytes written to an accepted stream are recorded.
+    fn response_tape(&self) -> Option<Tape> {
+        None
+    }
+
     /// Delays a dial. The delay counts towards the dial's timeout.
     fn before_dial(&self, _from: SocketAddr, _to: SocketAddr) -> BoxFuture<'_, ()> {
         Box::pin(async {})
@@ -260,7 +265,11 @@ impl Wrapper<Inner> for Hooked {
 
     fn wrap_stream(&self, stream: StreamInfo) -> Box<dyn StreamWrapper> {
         Box::new(HookedStream {
-            tape: if stream.is_inbound { None } else { self.hooks.tape(Traffic::Streams) },
+            tape: if stream.is_inbound {
+                self.hooks.response_tape()
+            } else {
+                self.hooks.tape(Traffic::Streams)
+            },
             guard: if stream.is_inbound { self.hooks.stream_guard() } else { None },
             idle_streams_made: Arc::clone(&self.idle_streams_made),
         })

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_protocol::NodeId;
-use memberlist_protocol::wire::WireFormat;
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::wire::sync::SyncLimits;
+use memberlist_protocol::wire::{Compression, WireFormat};
 use memberlist_transport::descriptors::Spare;
 use tokio::runtime::Handle;
 
@@ -26,7 +26,7 @@ pub(crate) struct StreamContext {
     /// The default for nodes that don't send a port, such as old Go nodes.
     pub(crate) port: u16,
     pub(crate) format: WireFormat,
-    pub(crate) compression: bool,
+    pub(crate) compression: Compression,
     pub(crate) limits: StreamLimits,
     pub(crate) sync_limits: SyncLimits,
     /// Caps the request on a stream that will get `busy`. Other streams are only bounded by
@@ -61,11 +61,12 @@ impl StreamContext {
         let memory = |bytes| Arc::new(StreamMemory::new(bytes, timeout));
         let limits = stream_limits(config);
         let max_bytes = config.max_buffered_stream_bytes;
+        let is_encrypted = layers.sealing.has_keys() || transport.is_encrypted();
         Self {
             own,
             port: transport.advertise_addr().port(),
             format: config.protocol.wire_format,
-            compression: config.protocol.compression,
+            compression: Compression::of(&config.protocol, is_encrypted),
             limits,
             sync_limits: config.protocol.sync_limits(),
             max_question_bytes: usize::MAX,
@@ -123,7 +124,7 @@ pub(crate) mod testing {
                 own: NodeId::new(own).unwrap(),
                 port: 7946,
                 format,
-                compression: false,
+                compression: Compression::Off,
                 limits: StreamLimits::default(),
                 sync_limits: memberlist_protocol::Config::lan().sync_limits(),
                 max_question_bytes: usize::MAX,

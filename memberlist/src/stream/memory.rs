@@ -408,7 +408,8 @@ mod tests {
     /// In Go's format, a few KiB may decompress to a thousand times as much.
     #[tokio::test(start_paused = true)]
     async fn compressed_content_counts_with_its_decompressed_size() {
-        let mut context = StreamContext { compression: true, ..context() };
+        let mut context =
+            StreamContext { compression: memberlist_protocol::wire::Compression::All, ..context() };
         context.format = WireFormat::Hashicorp;
         let all = context.application_memory.available();
         let user = async |len: usize| {

@@ -86,6 +86,13 @@ pub trait Application {
         false
     }
 
+    /// Returns whether the caller encrypts, with keys or through its transport. If so,
+    /// [`compress_application_data`](crate::Config::compress_application_data) applies. The state
+    /// machine calls this once.
+    fn is_encrypted(&self) -> bool {
+        self.has_keys()
+    }
+
     /// Returns the fingerprints of the keys that admit hosts. The state machine calls this once,
     /// and announces them.
     fn join_keys(&self) -> Vec<crate::keys::KeyId> {

@@ -5,10 +5,40 @@
 //! allocates more than its limit, or than the block could expand to.
 
 use super::native::{length_bytes, take_length};
+use crate::config::Config;
 
 const MIN_BYTES: usize = 256;
 /// The highest compression ratio that an LZ4 block can achieve.
 const MAX_RATIO: usize = 255;
+
+/// What a node compresses, in either wire format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub enum Compression {
+    /// Nothing.
+    Off,
+    /// Only content without application data, so that its encrypted length reveals none.
+    ProtocolOnly,
+    /// Everything.
+    All,
+}
+
+impl Compression {
+    /// Returns the choice for a node. `is_encrypted` says whether its keys or transport encrypt.
+    pub fn of(config: &Config, is_encrypted: bool) -> Self {
+        if !config.compression {
+            Self::Off
+        } else if is_encrypted && !config.compress_application_data {
+            Self::ProtocolOnly
+        } else {
+            Self::All
+        }
+    }
+
+    pub(super) fn covers(self, has_application_data: bool) -> bool {
+        self == Self::All || (self == Self::ProtocolOnly && !has_application_data)
+    }
+}
 
 /// Why compressed content was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -6,12 +6,12 @@
 
 use std::cell::RefCell;
 
-use super::compress::Compressor;
+use super::compress::{Compression, Compressor};
 use super::error::PacketError;
 use super::hashicorp::{self, Lzw, PartLengths};
 use super::native::{self, PacketMessages};
 use super::{Dialect, WireFormat};
-use crate::message::Message;
+use crate::message::{Message, MessageKind};
 use crate::replay::Stamp;
 
 /// Caps the initial allocation, since the packet size limit may be huge.
@@ -50,6 +50,7 @@ pub struct PacketWriter<'b> {
     limit: Option<usize>,
     checksum: bool,
     parts: usize,
+    has_application_data: bool,
     /// Only needed for Go's compound header.
     lengths: PartLengths,
 }
@@ -76,7 +77,8 @@ impl<'b> PacketWriter<'b> {
                 Dialect::Hashicorp => buf.resize(start, 0),
             }
         }
-        Self { buf, dialect, room, limit, checksum, parts: 0, lengths: PartLengths::new() }
+        let lengths = PartLengths::new();
+        Self { buf, dialect, room, limit, checksum, parts: 0, has_application_data: false, lengths }
     }
 
     /// Returns how far the buffer may grow with the next part, or `None` if there's no room for
@@ -123,11 +125,17 @@ impl<'b> PacketWriter<'b> {
     /// Appends a part that [`Dialect::encode`] has written. Returns `false`, without a change, if
     /// it does not fit.
     pub fn push_encoded(&mut self, part: &[u8]) -> bool {
+        self.push_encoded_as(MessageKind::User, part)
+    }
+
+    /// Like `push_encoded`, but the part counts as application data only if its `kind` may be.
+    pub(crate) fn push_encoded_as(&mut self, kind: MessageKind, part: &[u8]) -> bool {
         let fits =
             self.limit().is_some_and(|limit| part.len() <= limit.saturating_sub(self.buf.len()));
         if fits {
             self.buf.extend_from_slice(part);
             self.count(part.len());
+            self.has_application_data |= kind.may_have_application_data();
         }
         fits
     }
@@ -141,6 +149,7 @@ impl<'b> PacketWriter<'b> {
         let fits = self.dialect.encode_within(message, limit, self.buf);
         if fits {
             self.count(self.buf.len() - before);
+            self.has_application_data |= message.has_application_data();
         }
         fits
     }
@@ -179,6 +188,15 @@ impl<'b> PacketWriter<'b> {
     /// Same as [`finish`](Self::finish), but compresses the parts if the packet becomes shorter.
     pub fn finish_compressed(self) -> usize {
         COMPRESSORS.with_borrow_mut(|compressors| self.finish_with(Some(compressors)))
+    }
+
+    /// Completes the packet, and compresses it if `compression` covers all of its parts.
+    pub(crate) fn finish_under(self, compression: Compression) -> usize {
+        if compression.covers(self.has_application_data) {
+            self.finish_compressed()
+        } else {
+            self.finish()
+        }
     }
 
     fn finish_with(self, compressors: Option<&mut Compressors>) -> usize {

@@ -21,6 +21,23 @@ fn base64(byte: u8) -> String {
     key(byte).to_base64().to_string()
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_member_lists_its_private_keyring_if_another_pool_has_the_configured_one() {
+    let net = Net::new();
+    let shared = Encryption::new(Keyring::new(key(1)));
+    let mut nodes = Vec::new();
+    for (host, label) in [(1, "blue"), (2, "green")] {
+        let mut config = crate::net::config(host);
+        config.memberlist.label = label.into();
+        config.memberlist.encryption = Some(shared.clone());
+        nodes.push(net.start(host, config).await);
+    }
+
+    nodes[0].keys(&KeyCommand::Install(key(2))).await.unwrap();
+    let report = nodes[1].keys(&KeyCommand::List).await.unwrap();
+    assert_eq!(report.keys, BTreeMap::from([(base64(1), 1)]));
+}
+
 /// Serf: `TestSerf_WriteKeyringFile`.
 #[tokio::test(start_paused = true)]
 async fn each_change_reaches_all_keyring_files_with_the_primary_key_first() {

@@ -189,8 +189,9 @@ impl Cluster {
     }
 }
 
-/// Starts a single node over UDP and TCP with these transport settings.
-pub async fn start_net(net: NetConfig, builder: Builder) -> TestNode {
+/// Starts a single node over UDP and TCP with these transport settings, on any address.
+pub async fn start_net(net: NetConfig, mut builder: Builder) -> TestNode {
+    builder.config().insecure = true;
     let transport = Inner::Net(NetTransport::bind(net).unwrap());
     Cluster::at(Setup::Net, Ipv4Addr::LOCALHOST.into()).start_over(transport, builder).await
 }

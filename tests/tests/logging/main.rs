@@ -98,6 +98,26 @@ async fn log_lines_have_the_span_of_their_node_with_every_filter() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_warns_if_it_takes_a_private_keyring() {
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let shared = Encryption::new(keyring(&[1]));
+    let mut nodes = Vec::new();
+    for (number, (label, warnings)) in
+        [("blue", 0), ("blue", 0), ("red", 1)].into_iter().enumerate()
+    {
+        let mut builder = builder(number);
+        builder.config().label = label.into();
+        builder.config().encryption = Some(shared.clone());
+        nodes.push(cluster.start(builder).await);
+
+        let lines = log.take(Level::WARN);
+        assert_eq!(lines.len(), warnings, "{lines:?}");
+        assert!(lines.iter().all(|line| line.message.contains("clones no longer change")));
+    }
+}
+
 /// Tracks the open spans by name, and which spans follow from which.
 #[derive(Clone, Default)]
 struct Spans {

@@ -31,7 +31,8 @@ macro_rules! stream_config {
 
             /// Whether the application encrypts all streams. Defaults to `false`.
             ///
-            /// This is purely informational, and doesn't affect the node's own encryption.
+            /// If so, the node starts without keys, and doesn't compress application data. Its own
+            /// encryption is unaffected.
             pub is_encrypted: bool,
 
             /// Whether closed streams and refused dials prove that a process has exited.

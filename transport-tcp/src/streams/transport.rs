@@ -116,6 +116,11 @@ impl Transport for StreamTransport {
         self.config.is_encrypted
     }
 
+    /// Always `false`, because the application owns the listener.
+    fn is_loopback_only(&self) -> bool {
+        false
+    }
+
     fn own_name(&self) -> Option<EcoString> {
         self.config.own_name.clone()
     }

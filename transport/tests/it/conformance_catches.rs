@@ -44,6 +44,17 @@ struct Broken {
 }
 
 impl Broken {
+    fn new(inner: MemoryTransport, fault: Fault) -> Self {
+        Self {
+            inner: Arc::new(inner),
+            fault,
+            held_back: Mutex::default(),
+            kept_streams: Arc::default(),
+            dials: AtomicUsize::new(0),
+            connection: tokio::sync::Mutex::default(),
+        }
+    }
+
     fn has(&self, fault: Fault) -> bool {
         self.fault == fault
     }
@@ -148,13 +159,8 @@ fn verdict(fault: Fault) -> Result<(), String> {
         .build()
         .unwrap();
     let network = MemoryNetwork::new(5);
-    let make = async |addr: Option<SocketAddr>| Broken {
-        inner: Arc::new(network.bind(addr.unwrap_or(([127, 0, 0, 1], 0).into())).unwrap()),
-        fault,
-        held_back: Mutex::default(),
-        kept_streams: Arc::default(),
-        dials: AtomicUsize::new(0),
-        connection: tokio::sync::Mutex::default(),
+    let make = async |addr: Option<SocketAddr>| {
+        Broken::new(network.bind(addr.unwrap_or(([127, 0, 0, 1], 0).into())).unwrap(), fault)
     };
     let checking = || match fault {
         // The whole suite would stop at an earlier check, which covers waiting calls.
@@ -165,6 +171,15 @@ fn verdict(fault: Fault) -> Result<(), String> {
         Ok(text) => *text,
         Err(_) => String::from("a panic without a formatted text"),
     })
+}
+
+#[tokio::test]
+async fn a_custom_transport_is_loopback_only_if_its_advertised_address_is() {
+    let network = MemoryNetwork::new(1);
+    for (ip, is_loopback) in [([127, 0, 0, 1], true), ([10, 0, 0, 1], false)] {
+        let transport = Broken::new(network.bind((ip, 0).into()).unwrap(), Fault::None);
+        assert_eq!(transport.is_loopback_only(), is_loopback);
+    }
 }
 
 #[test]

@@ -7,5 +7,6 @@ mod needs;
 mod rotate;
 mod schedule;
 mod survey;
+mod usage;
 
 pub(crate) use self::manager::KeyManager;

@@ -1,4 +1,5 @@
-//! Automatic key changes: scheduled rotations, and removals after a grace period.
+//! Automatic key changes: rotations by age or [usage](super::usage), and removals after a grace
+//! period.
 //!
 //! Every member works out when a step is due from its [history](crate::keys::state::summary), but
 //! only one should act. A member defers to any live member with a lower name that is also due, so
@@ -16,14 +17,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::manager::KeyManager;
 use super::needs::Needs;
+use crate::config::DEFAULT_GRACE;
+use crate::keys::state::Schedule;
 use crate::keys::state::summary::{AbsentMember, Summary};
-use crate::keys::state::{MESSAGES_PER_KEY, Schedule};
 use crate::keys::{CONCURRENCY, KeyReport, KeysError, report};
 use crate::log::macros::{info, warn};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the message count is saved. Also caps the retry backoff.
-const SLOW_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const SLOW_INTERVAL: Duration = Duration::from_secs(600);
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// A blocked step is retried at least this many times per rotation interval.
 const RETRIES_PER_INTERVAL: u32 = 20;
@@ -46,7 +48,7 @@ impl AbsentHosts {
 impl KeyManager<'_> {
     pub(crate) fn run_schedule(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            tokio::join!(self.watch_usage(), self.take_due_steps());
+            tokio::join!(self.watch_usage(), self.watch_limit(), self.take_due_steps());
         })
     }
 
@@ -142,9 +144,10 @@ impl KeyManager<'_> {
     /// requests per member.
     async fn leaves_step_to_others(&self) -> bool {
         let own = &self.local.roster.own;
-        // Don't leave a rotation to a member without a schedule. It never generates keys, and may
-        // stay due on a blocked removal for a long time.
-        let needs_schedule = self.local.state().scheduled_in() == Some(Duration::ZERO);
+        // Don't leave a scheduled rotation to a member without a schedule. It may not generate a
+        // key, and may stay due on a blocked step for a long time.
+        let needs_schedule =
+            self.schedule().is_some() && self.local.state().scheduled_in() == Some(Duration::ZERO);
         let takes_step = |it: &Summary| it.is_due && !(it.is_unscheduled && needs_schedule);
         let mut lower: Vec<_> = self.live().into_keys().filter(|name| name < own).collect();
         let mut count = 1;
@@ -230,8 +233,17 @@ impl KeyManager<'_> {
             }
         }
 
-        if let Some(key) = self.choose_key(&listed, !removable.is_empty()).await? {
-            let changed = self.change_keys(key, listed, &removable).await;
+        let mut needs_new_key = self.needs_new_key(&listed).await;
+        let mut grace = self.schedule().map(|schedule| schedule.grace);
+        if grace.is_none() && needs_new_key {
+            match self.check_unscheduled_rotation(&listed).await {
+                Ok(()) => grace = Some(DEFAULT_GRACE),
+                Err(reason) => (needs_new_key, blocked) = (false, Err(reason)),
+            }
+        }
+
+        if let Some(key) = self.choose_key(&listed, needs_new_key, !removable.is_empty()).await? {
+            let changed = self.change_keys(key, listed, &removable, grace).await;
             let had_met_rival =
                 std::mem::replace(has_met_rival, changed == Err(KeysError::Unsettled));
             // Two members can collide on a step, for example when the one with the lowest name
@@ -260,13 +272,14 @@ impl KeyManager<'_> {
         }))
     }
 
-    /// Activates `key` on all members, removes the `removable` keys, and starts the grace period
+    /// Activates `key` on all members, removes the `removable` keys, and starts any `grace` period
     /// for the rest.
     async fn change_keys(
         &self,
         key: SecretKey,
         listed: KeyReport,
         removable: &SortedSet<Fingerprint>,
+        grace: Option<Duration>,
     ) -> Result<(), KeysError> {
         let name = key.fingerprint();
         // Read the records first, because removing a key also erases it from them.
@@ -282,7 +295,7 @@ impl KeyManager<'_> {
         };
         if let Some(report) = activated {
             self.local.state().finish_rotation(name);
-            if let Some(Schedule { grace, .. }) = self.schedule() {
+            if let Some(grace) = grace {
                 self.begin_grace(report, name, grace).await;
             }
         }
@@ -306,14 +319,13 @@ impl KeyManager<'_> {
     async fn choose_key(
         &self,
         listed: &KeyReport,
+        needs_new_key: bool,
         has_removal: bool,
     ) -> Result<Option<SecretKey>, String> {
         let mut held = self.local.keyring.keys();
         let primary = held.remove(0);
         let name = primary.fingerprint();
         let is_replaced = listed.expiring.contains_key(&name);
-        // A primary key in its grace period already has a successor, so don't generate another.
-        let needs_new_key = !is_replaced && self.is_worn_out(listed).await;
 
         let is_in_use = |key| listed.answers.values().any(|answer| answer.primary() == Some(key));
         // Prefer an existing successor: another member may have started a rotation, or we may have
@@ -358,7 +370,9 @@ impl KeyManager<'_> {
             // The steps would distribute the primary key, but a join key must never be sent. The
             // schedule replaces it soon anyway.
             let is_join_key = self.local.state().is_join_key(&name);
-            let has_work = has_removal || self.is_unfinished(listed, name);
+            // Without a schedule, other keys belong to a manual rotation, which we must not undo.
+            let is_unfinished = self.schedule().is_some() && self.is_unfinished(listed, name);
+            let has_work = has_removal || is_unfinished;
             return Ok((has_work && !is_join_key).then_some(primary));
         }
 
@@ -383,22 +397,15 @@ impl KeyManager<'_> {
     }
 
     /// Returns whether the primary key has reached its age or message limit.
-    async fn is_worn_out(&self, listed: &KeyReport) -> bool {
-        let Some(max_age) = self.local.state().max_age() else { return false };
-        let own = self.local.state().usage();
-        if own.age >= max_age {
-            return true;
-        }
-        if own.messages < MESSAGES_PER_KEY {
+    async fn needs_new_key(&self, listed: &KeyReport) -> bool {
+        // A primary key in its grace period already has a successor, so don't generate another.
+        if listed.expiring.contains_key(&self.local.keyring.primary()) {
             return false;
         }
 
-        // A busy member overestimates the count, but the mean over all members is exact.
-        let summaries = self.exchange_histories(&listed.members()).await;
-        let counts: Vec<_> =
-            summaries.values().filter_map(|it| it.usage).filter(|it| it.key == own.key).collect();
-        let total: u128 = counts.iter().map(|usage| u128::from(usage.messages)).sum();
-        total >= u128::from(MESSAGES_PER_KEY) * counts.len() as u128
+        let age = self.local.state().usage().age;
+        let is_old = self.local.state().max_age().is_some_and(|max_age| age >= max_age);
+        is_old || self.is_worn(listed).await
     }
 }
 

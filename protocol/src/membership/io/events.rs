@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn only_user_messages_count_towards_the_limit() {
-        let mut io = Io::new(&Config::lan(), None);
+        let mut io = Io::new(&Config::lan(), None, false);
         let from = ([10, 0, 0, 1], 7946).into();
         io.push_event(Event::HealthChanged(1));
         for _ in 0..MAX_WAITING_MESSAGES {

@@ -35,7 +35,7 @@ use self::sessions::Sessions;
 use super::OperationId;
 use crate::config::Config;
 use crate::replay::SessionId;
-use crate::wire::{PacketReader, WireFormat};
+use crate::wire::{Compression, PacketReader, WireFormat};
 
 pub(crate) struct Io {
     outbox: VecDeque<Outgoing>,
@@ -52,12 +52,13 @@ pub(crate) struct Io {
     /// Larger packets may be silently dropped on some paths.
     safe_packet_bytes: usize,
     has_checksum: bool,
+    compression: Compression,
     /// `None` if replay protection is off.
     sessions: Option<Box<Sessions>>,
 }
 
 impl Io {
-    pub(crate) fn new(config: &Config, session: Option<SessionId>) -> Self {
+    pub(crate) fn new(config: &Config, session: Option<SessionId>, is_encrypted: bool) -> Self {
         Self {
             outbox: VecDeque::new(),
             requests: VecDeque::new(),
@@ -70,6 +71,7 @@ impl Io {
             assured_packet_bytes: config.max_packet_bytes,
             safe_packet_bytes: usize::MAX,
             has_checksum: config.checksum,
+            compression: Compression::of(config, is_encrypted),
             sessions: session.map(Sessions::new),
         }
     }

@@ -458,3 +458,35 @@ fn health_identifies_a_member_without_a_common_join_key() {
         assert_eq!(findings.contains(&finding), is_reported, "{ours:?} and {theirs:?}");
     }
 }
+
+#[test]
+fn five_minutes_without_a_common_join_key_make_the_node_unhealthy() {
+    let mut one = SingleNode::with_members(quiet(), 1);
+    let announce = |one: &mut SingleNode, incarnation, key: u8| {
+        let extensions = crate::Extensions::own(&[], false, "", crate::RunId::new(1), None)
+            .with_join_keys(&[[key; 8]]);
+        one.receive(
+            1,
+            &[Message::announcement(alive("n1", 1, incarnation), extensions.as_bytes())],
+        );
+    };
+    let is_healthy_after = |one: &mut SingleNode, seconds| {
+        one.now += Duration::from_secs(seconds);
+        one.machine.health(one.now).is_healthy()
+    };
+    one.machine.set_join_keys(vec![[2; 8]], one.now);
+    assert!(is_healthy_after(&mut one, 1000));
+
+    // Further announcements don't restart the clock.
+    announce(&mut one, 2, 1);
+    assert!(is_healthy_after(&mut one, 299));
+    announce(&mut one, 3, 1);
+    assert!(!is_healthy_after(&mut one, 1));
+
+    // A later mismatch gets its own five minutes, also if this node's keys cause it.
+    announce(&mut one, 4, 2);
+    assert!(is_healthy_after(&mut one, 0));
+    one.machine.set_join_keys(vec![[3; 8]], one.now);
+    assert!(is_healthy_after(&mut one, 299));
+    assert!(!is_healthy_after(&mut one, 1));
+}

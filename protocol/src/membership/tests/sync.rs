@@ -254,6 +254,28 @@ fn an_answer_never_exceeds_a_packet() {
     assert_eq!(steps, [SyncStep::TooLarge { salt: 5 }]);
 }
 
+#[cfg(feature = "compression")]
+#[test]
+fn records_on_a_stream_are_compressed_although_application_data_is_not() {
+    use crate::membership::{StreamAnswer, StreamQuestion};
+    use crate::wire::{Compression, Dialect};
+
+    let mut body = Vec::new();
+    sync::write_records(Partitioning { salt: 5, order: 2 }, &[(0, vec![true; 50])], [], &mut body);
+    let len_under = |compression| {
+        let mut one = SingleNode::with_members(syncing(), 400);
+        let question = StreamQuestion::Sync(SyncBody::read(&body, &limits()));
+        let answer = one.machine.answer_stream(&peer(1), Dialect::Native, question, one.now);
+        let StreamAnswer::Send(message) = answer else { panic!("no response") };
+
+        let mut message = message.with_compression(compression);
+        let mut bytes = Vec::new();
+        while message.next_record(&mut Default::default(), &mut bytes) {}
+        bytes.len()
+    };
+    assert!(len_under(Compression::ProtocolOnly) < len_under(Compression::Off));
+}
+
 /// Returns the listing that this node sends over a stream.
 fn read_listing(one: &SingleNode, body: &[u8]) -> sync::Listing {
     let mut machine = SingleNode::with_members(syncing(), one.machine.known_members() - 1).machine;

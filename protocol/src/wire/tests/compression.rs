@@ -5,11 +5,15 @@ use proptest::prelude::*;
 
 use super::samples::{Sample, sample};
 use crate::message::Message;
+use crate::node::{Node, NodeId, NodeState};
 use crate::stats::DropReason;
 use crate::wire::compress::Compressor;
-use crate::wire::stream::{Assembler, FrameNumber, MessageFrames, StreamItem, StreamLimits};
+use crate::wire::stream::{
+    Assembler, FrameNumber, MessageFrames, PushPullStart, SnapshotRecord, StreamItem, StreamLimits,
+};
 use crate::wire::{
-    CompressionError, Dialect, PacketError, PacketWriter, Room, StreamError, inflate, read_packet,
+    Compression, CompressionError, Dialect, PacketError, PacketWriter, Room, StreamError, inflate,
+    read_packet, topics,
 };
 
 const FORMAT: Dialect = Dialect::Native;
@@ -105,6 +109,53 @@ fn a_stream_is_compressed_frame_by_frame() {
     let (bytes, came) = through_frames(message, StreamLimits::default());
     assert!(bytes * 50 < plain_bytes, "{bytes} of {plain_bytes}");
     assert_eq!(came, Ok(Some(StreamItem::User(text))));
+}
+
+#[test]
+fn protocol_only_compression_skips_a_packet_with_any_application_data() {
+    let records = Message::Sync(&[7; 1000]);
+    let digest = Message::MemberState(&[1, 2, 3]);
+    for (other, is_compressed) in
+        [(digest, true), (Message::MemberState(&[1; 20]), false), (Message::User(b"x"), false)]
+    {
+        let mut buf = Vec::new();
+        let mut writer = PacketWriter::new(&mut buf, FORMAT, false, ROOM);
+        assert!(writer.push(&other) && writer.push(&records));
+        assert_eq!(writer.finish_under(Compression::ProtocolOnly) < 1000, is_compressed);
+    }
+}
+
+#[test]
+fn protocol_only_compression_goes_by_the_topic_of_a_stream() {
+    let is_compressed = |message: MessageFrames| {
+        let message = message.with_compression(Compression::ProtocolOnly);
+        through_frames(message, StreamLimits::default()).0 < 1000
+    };
+    for topic in 1..=u16::from(u8::MAX) {
+        let has_records = [topics::SYNC, topics::KEY_HISTORY].contains(&topic);
+        let body = || vec![7; 1000].into();
+        assert_eq!(is_compressed(MessageFrames::request(topic, body())), has_records);
+        assert_eq!(is_compressed(MessageFrames::response(0, body()).on_topic(topic)), has_records);
+    }
+}
+
+#[test]
+fn a_push_pull_with_application_state_compresses_only_native_member_records() {
+    const LEN: usize = 500;
+    let id = NodeId::new("a").unwrap();
+    let versions = crate::Config::lan().versions();
+    let node = Node::new(id.clone(), ([10, 0, 0, 1], 7946).into(), vec![7; LEN].into(), versions);
+    let record = SnapshotRecord { node: node.into(), incarnation: 1, state: NodeState::Alive };
+
+    for (dialect, plain_parts) in [(Dialect::Native, 1), (Dialect::Hashicorp, 2)] {
+        let start = PushPullStart { from: id.clone(), to: None, join: true };
+        let mut message =
+            MessageFrames::push_pull(dialect, start, [record.clone()].into(), vec![7; LEN].into())
+                .with_compression(Compression::ProtocolOnly);
+        let (mut bytes, mut number) = (Vec::new(), FrameNumber::default());
+        while message.next_record(&mut number, &mut bytes) {}
+        assert_eq!(bytes.len() / LEN, plain_parts, "{dialect:?}");
+    }
 }
 
 #[test]

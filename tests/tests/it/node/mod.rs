@@ -5,6 +5,7 @@ mod health;
 mod members;
 pub(crate) mod metrics;
 mod panics;
+mod protection;
 mod repeat;
 mod settings;
 mod shutdown;
