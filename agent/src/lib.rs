@@ -14,10 +14,11 @@
 //! | `--key`, `--keyring` | Encrypts packets and streams. `keys ...` shows and changes the keys of the whole cluster. |
 //! | `--join-key-file` | Encrypts too, with a key that admits hosts and that no rotation removes. The file may be read-only. |
 //! | `--rotate-every` | Replaces the key on a schedule. Needs `--join-key-file`, or a writable `--keyring`. |
+//! | `--insecure` | Allows a node without keys or certificates to listen beyond loopback. |
 //! | `--label` | Separates clusters that can reach each other. |
 //! | `--zone` | Names the zone of the node, so that most traffic stays in it. |
 //! | `--wire hashicorp` | Joins a cluster of Go `memberlist` nodes. `memberlist-agent serf` also takes part in a Serf pool, with event handlers. |
-//! | `--http` | Serves a live page about the node, and metrics for Prometheus. |
+//! | `--http` | Serves metrics and probes, and to its own host a live page about the node. `--http-public` opens the page to all. |
 //! | `--json` | Prints one JSON object a line instead of aligned text. |
 //!
 //! The agent reads commands from standard input, one a line, and runs them in order. `help` lists
@@ -63,7 +64,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use memberlist::{AnyTransport, Builder, Config, Memberlist};
+use memberlist::{AnyTransport, Builder, Config, Memberlist, StartError, WireFormat};
 use memberlist_serf::Serf;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -186,7 +187,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     output.send(Report::Ready(agent.describe().await)).await;
     #[cfg(unix)]
     node::systemd::report_ready(node.clone());
-    let page = http.map(|http| http.serve(node.clone())).transpose()?;
+    let page = http.map(|http| http.serve(node.clone(), args.http_public)).transpose()?;
 
     let events = node.subscribe();
     report_early_key(&node, first_key, &output).await;
@@ -218,15 +219,41 @@ async fn start(
         let config = args.serf.config(config, args.wire.tags());
         let started =
             serf::pool::start(transport, config, args.serf.handlers().to_vec(), output).await;
-        let (pool, [messages, handlers]) = started.map_err(|error| error.to_string())?;
+        let (pool, [messages, handlers]) = started.map_err(|error| match error {
+            memberlist_serf::StartError::Memberlist(error) => {
+                describe(&error, WireFormat::Hashicorp)
+            }
+            error => error.to_string(),
+        })?;
         let node = pool.memberlist().clone();
         return Ok(Started { node, pool: Some(pool), messages, handlers: Some(handlers) });
     }
-    let state = args.wire.state(output.clone(), config.protocol.wire_format);
+    let format = config.protocol.wire_format;
+    let state = args.wire.state(output.clone(), format);
     let (builder, messages) = Builder::new(config).delegate(state).messages();
-    let node = builder.start(transport).await.map_err(|error| error.to_string())?;
+    let node = builder.start(transport).await.map_err(|error| describe(&error, format))?;
     let messages = tokio::spawn(report_messages(messages, node.clone(), output));
     Ok(Started { node, pool: None, messages, handlers: None })
+}
+
+/// Describes a start error, with advice that uses flags instead of the library's settings.
+fn describe(error: &StartError, format: WireFormat) -> String {
+    let advice = match (error, format) {
+        (StartError::Unprotected, WireFormat::Native) => {
+            "run `memberlist-agent keygen > cluster.key` once, copy the file to every host, and add \
+             `--join-key-file cluster.key`, with `--join HOST` on all but the first"
+        }
+        // Go nodes and Serf agents don't support join keys.
+        (StartError::Unprotected, _) => {
+            "give the cluster's key with `--key KEY` or `--keyring FILE`; `memberlist-agent keygen` \
+             prints a new one"
+        }
+        _ => return error.to_string(),
+    };
+    format!(
+        "this node has no encryption and listens beyond loopback, so anyone could control the \
+         cluster; {advice}. If you trust the whole network, add --insecure instead"
+    )
 }
 
 /// Sends the leave message and closes the node.

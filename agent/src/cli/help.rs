@@ -68,7 +68,7 @@ fn list() -> String {
 /// Returns the help of the program itself.
 fn overview() -> String {
     format!(
-        "Usage: {PROGRAM} COMMAND [FLAGS]\n       {PROGRAM} --name a --bind 0.0.0.0 --join 10.0.0.1\n\n{}\n\
+        "Usage: {PROGRAM} COMMAND [FLAGS]\n       {PROGRAM} --name a --bind 0.0.0.0 --join-key-file cluster.key --join 10.0.0.1\n\n{}\n\
          `{PROGRAM} COMMAND --help` lists the flags of a command, and --version prints the version.",
         list()
     )

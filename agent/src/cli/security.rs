@@ -14,6 +14,8 @@ use clap::{Parser, ValueEnum};
 use memberlist::security::{KeySize, RandomnessError, SecretKey};
 use memberlist::{Config, EncryptionTable, InboundLabel};
 
+use crate::node::log::print_error;
+
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Keys, labels, compression")]
 pub(crate) struct Security {
@@ -43,6 +45,11 @@ pub(crate) struct Security {
     /// [default: 1d, or half of --rotate-every if that is shorter]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     grace_period: Option<Duration>,
+
+    /// Allow running without keys or certificates on an address other than loopback. Anyone who can
+    /// reach the node then controls the cluster
+    #[arg(long)]
+    insecure: bool,
 
     /// Send without encryption, while a running cluster is being encrypted
     #[arg(long)]
@@ -136,6 +143,7 @@ impl Security {
         config: &mut Config,
         encryption: &mut Option<EncryptionTable>,
     ) -> Result<(), String> {
+        config.insecure |= self.insecure;
         config.protocol.compression &= !self.no_compress;
         if let Some(label) = &self.label {
             config.label = label.clone();
@@ -197,6 +205,8 @@ impl Security {
 }
 
 /// Prints a new key for a cluster, in base64.
+///
+/// If the output is a new file, only its owner can read it afterwards.
 #[derive(Parser, Debug)]
 #[command(bin_name = "memberlist-agent keygen")]
 pub(crate) struct Keygen {
@@ -223,10 +233,34 @@ impl Keygen {
             Bits::Bits256 => KeySize::Bits256,
         };
         let key = SecretKey::generate(size).map_err(|error: RandomnessError| error.to_string())?;
+        #[cfg(unix)]
+        if let Err(error) = make_output_private() {
+            print_error(&format!(
+                "warning: could not stop other users from reading the key file: {error}; run `chmod 600` on it"
+            ));
+        }
+
         let mut output = std::io::stdout().lock();
         writeln!(output, "{}", key.to_base64().as_str())
             .and_then(|()| output.flush())
             .map_err(|error| format!("could not write the key: {error}"))?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Sets mode 0600 on a file that the shell has just created for `keygen > FILE`. A file with
+/// content keeps its mode, because its owner has chosen who reads it.
+#[cfg(unix)]
+fn make_output_private() -> std::io::Result<()> {
+    use std::fs::{File, Permissions};
+    use std::os::fd::AsFd;
+    use std::os::unix::fs::PermissionsExt;
+
+    let output = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = output.metadata()?;
+    let is_new_file = metadata.is_file() && metadata.len() == 0;
+    if is_new_file && metadata.permissions().mode() & 0o044 != 0 {
+        output.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    Ok(())
 }

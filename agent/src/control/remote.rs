@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
@@ -23,6 +24,9 @@ pub(crate) struct Remote {
 
 /// The commands that make no sense from outside.
 const EXCLUDED: [&str; 2] = ["help", "quit"];
+
+const HEALTH_STATUS: &str = "Exits with status 1 if the node is unhealthy, except with --json. A \
+    restart fixes few of the causes, so point liveness probes at /healthz of --http instead.";
 
 /// Returns each command once, with the description of its first form.
 fn commands() -> Vec<(&'static str, &'static str)> {
@@ -55,6 +59,7 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
     commands().into_iter().map(|(name, what)| {
         let command = Command::new(name)
             .about(what[..1].to_uppercase() + &what[1..])
+            .after_help(Resettable::from((name == "health").then(|| HEALTH_STATUS.into())))
             .disable_version_flag(true)
             .disable_help_subcommand(true)
             .args(common_flags());

@@ -1,15 +1,14 @@
 //! The routes of `--http`: the status page with its data ([`status`]), metrics for Prometheus
 //! ([`exporter`]), and the probes of an orchestrator ([`readiness`]).
 //!
-//! There is no authentication: everybody who can connect can read, so requests cannot change
-//! anything. Data from the network is not trusted:
+//! There is no authentication, so requests cannot change anything, and only the metrics and probes
+//! are open to other hosts by default. Data from the network is not trusted:
 //!
 //! - Names and meta of members are sent as JSON or plain text. The page puts them into text nodes
 //!   only. The headers allow only the page's own script, and do not allow it to create elements
 //!   from text.
-//! - If the agent listens on a loopback address, it rejects requests for any host name except
-//!   `localhost`. This stops DNS rebinding, in which a foreign site lets its own host name point to
-//!   this machine.
+//! - The page rejects requests for any host name except `localhost`. This stops DNS rebinding, in
+//!   which a foreign site lets its own host name point to this machine.
 //! - The numbers of connections and viewers are limited. A slow viewer loses messages.
 
 pub(crate) mod exporter;
@@ -21,14 +20,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::uri::Authority;
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, map_response_with_state};
 use axum::response::{Html, IntoResponse, Json, Response, Sse, sse};
 use axum::routing::get;
+use axum::{Extension, Router};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::stream::{self, Stream, StreamExt};
@@ -43,7 +42,7 @@ use tokio::time::timeout;
 
 use self::exporter::{Exporter, Naming};
 use self::readiness::Readiness;
-use self::server::{Limits, serve};
+use self::server::{Client, Limits, serve};
 use self::status::{BACKLOG, PageData, Snapshot};
 use crate::output::sanitize::clean;
 
@@ -87,7 +86,6 @@ struct Site {
     changes: WeakSender<sse::Event>,
     /// One permit for each viewer.
     viewer_permits: Arc<Semaphore>,
-    on_loopback: bool,
     readiness: Readiness,
     page: Bytes,
     /// The `Content-Security-Policy` of the page.
@@ -123,21 +121,25 @@ impl Http {
         self.exporter.metrics()
     }
 
-    /// Starts to answer requests about the node.
-    pub(crate) fn serve(self, node: Memberlist<AnyTransport>) -> Result<Server, String> {
-        let site = Site::start(PageData::new(node, self.label), self.exporter, self.addr)?;
+    /// Starts to answer requests about the node. `is_public` opens the page to every client.
+    pub(crate) fn serve(
+        self,
+        node: Memberlist<AnyTransport>,
+        is_public: bool,
+    ) -> Result<Server, String> {
+        let site = Site::start(PageData::new(node, self.label), self.exporter)?;
         let (stop, stopped) = oneshot::channel::<()>();
         let limits = Limits { connections: MAX_CONNECTIONS, head_timeout: HEAD_TIMEOUT };
         // An error means that the sender was dropped, which also stops the server.
         let until = async move { drop(stopped.await) };
-        let server = tokio::spawn(serve(self.listener, routes(site), limits, until));
+        let server = tokio::spawn(serve(self.listener, routes(site, is_public), limits, until));
         Ok(Server { stop, server })
     }
 }
 
 impl Site {
     /// Starts publishing the node's changes to viewers.
-    fn start(data: PageData, exporter: Exporter, addr: SocketAddr) -> Result<Arc<Self>, String> {
+    fn start(data: PageData, exporter: Exporter) -> Result<Arc<Self>, String> {
         let data = Arc::new(data);
         let exporter = Arc::new(exporter);
         let (sender, _) = broadcast::channel(BACKLOG);
@@ -147,7 +149,6 @@ impl Site {
             exporter: Arc::clone(&exporter),
             changes: sender.downgrade(),
             viewer_permits: Arc::new(Semaphore::new(MAX_VIEWERS)),
-            on_loopback: addr.ip().to_canonical().is_loopback(),
             readiness: Readiness::new(data.node.clone()),
             page,
             policy,
@@ -168,17 +169,19 @@ impl Server {
     }
 }
 
-fn routes(site: Arc<Site>) -> Router {
-    Router::new()
+fn routes(site: Arc<Site>, is_public: bool) -> Router {
+    let page = Router::new()
         .route("/", get(front))
         .route("/events", get(events))
         .route("/state.json", get(state))
-        .route("/explain/{*name}", get(explain))
-        .route("/metrics", get(metrics))
+        .route("/explain/{*name}", get(explain));
+    let page = if is_public { page } else { page.route_layer(from_fn(require_local)) };
+
+    page.route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .fallback(async || (StatusCode::NOT_FOUND, "page not found\n"))
-        .layer(from_fn_with_state(Arc::clone(&site), guard))
+        .layer(map_response_with_state(Arc::clone(&site), add_security_headers))
         .with_state(site)
 }
 
@@ -263,14 +266,23 @@ impl Viewer {
     }
 }
 
-/// Rejects requests for foreign host names, and adds the security headers to every answer.
-async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let mut response = if site.on_loopback && !names_this_machine(request.headers()) {
-        (StatusCode::FORBIDDEN, "use the address at which the agent listens, or localhost\n")
-            .into_response()
+/// Rejects clients on other hosts, and requests for foreign host names.
+async fn require_local(
+    Extension(client): Extension<Client>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Rejection> {
+    let text = if client == Client::Remote {
+        "this page is only served to the agent's own host; use a tunnel, or start the agent with --http-public\n"
+    } else if !names_this_machine(request.headers()) {
+        "use the address at which the agent listens or localhost, or start the agent with --http-public\n"
     } else {
-        next.run(request).await
+        return Ok(next.run(request).await);
     };
+    Err((StatusCode::FORBIDDEN, text))
+}
+
+async fn add_security_headers(State(site): State<Arc<Site>>, mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, site.policy.clone());
     for (name, value) in [
@@ -313,7 +325,9 @@ fn page() -> Result<(Bytes, HeaderValue), String> {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::BodyDataStream;
+    use axum::body::{Body, BodyDataStream};
+    use hyper::service::Service;
+    use hyper_util::service::TowerToHyperService;
     use memberlist::{Config, TransportConfig, TransportKind};
     use serde_json::Value;
 
@@ -341,13 +355,40 @@ mod tests {
         timeout(Duration::from_secs(60), reading).await.expect("a message arrives")
     }
 
-    #[tokio::test]
-    async fn a_viewer_that_falls_behind_gets_a_snapshot_instead_of_its_backlog() {
+    async fn start() -> (Memberlist<AnyTransport>, Arc<Site>) {
         let addr = ([127, 0, 0, 1], 0).into();
         let transport = AnyTransport::bind(&TransportConfig::new(TransportKind::Tcp, addr));
         let node = Memberlist::start(transport.unwrap(), Config::lan("a")).await.unwrap();
         let exporter = Exporter::new("a", "", Naming::Plain).unwrap();
-        let site = Site::start(PageData::new(node.clone(), String::new()), exporter, addr).unwrap();
+        let site = Site::start(PageData::new(node.clone(), String::new()), exporter).unwrap();
+        (node, site)
+    }
+
+    #[tokio::test]
+    async fn another_host_gets_only_the_metrics_and_probes_unless_the_page_is_public() {
+        let (_node, site) = start().await;
+        for (client, is_public, sees_page) in [
+            (Client::Local, false, true),
+            (Client::Remote, false, false),
+            (Client::Remote, true, true),
+        ] {
+            let service = TowerToHyperService::new(routes(Arc::clone(&site), is_public));
+            let is_served = async |route| {
+                let request = Request::get(route).extension(client).body(Body::empty()).unwrap();
+                service.call(request).await.unwrap().status() != StatusCode::FORBIDDEN
+            };
+            for route in ["/", "/events", "/state.json", "/explain/a"] {
+                assert_eq!(is_served(route).await, sees_page, "{client:?}: {route}");
+            }
+            for route in ["/metrics", "/healthz", "/readyz"] {
+                assert!(is_served(route).await, "{client:?}: {route}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_viewer_that_falls_behind_gets_a_snapshot_instead_of_its_backlog() {
+        let (node, site) = start().await;
         let mut slow = open(&site).await;
         let mut quick = open(&site).await;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use memberlist::security::{Fingerprint, SecretKey};
-use memberlist::{HeldKey, KeyFailure, KeyReport, NodeId};
+use memberlist::{HeldKey, KeyReport, NodeId};
 use memberlist_serf::KeyCommand;
 use serde::Serialize;
 
@@ -130,8 +130,7 @@ impl KeysReport {
 
     /// Adds the members that have missed the forced activation of a join key.
     pub(crate) fn note_exclusion(&mut self, report: &KeyReport) {
-        let silent = report.failures().filter(|(_, why)| matches!(why, KeyFailure::Exchange(_)));
-        let missed = report.absent.iter().chain(silent.map(|(name, _)| name));
+        let missed = report.absent.iter().chain(report.failures().map(|(name, _)| name));
         self.missed_exclusion = missed.map(ToString::to_string).collect();
     }
 
@@ -188,7 +187,7 @@ impl KeysReport {
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.done == self.members && self.failures.is_empty()
+        self.done == self.members && self.failures.is_empty() && self.missed_exclusion.is_empty()
     }
 }
 

@@ -37,8 +37,8 @@ const WRITE_BACKOFF: Duration = Duration::from_millis(10);
 
 /// An entry of the queue.
 pub(crate) enum Entry {
-    /// The text of a report, whether it is an error, and whether it is the result of a step that
-    /// failed.
+    /// The text of a report, whether it is an error, and whether it reports a failed step or an
+    /// unhealthy node.
     Report { text: String, is_error: bool, is_incomplete: bool },
     /// The writer ends here, even if clones of the [`Output`] still exist.
     End,
@@ -85,6 +85,8 @@ impl Output {
         let is_error = matches!(report, Report::Error { .. });
         let is_incomplete = match report {
             Report::Keys(keys) => !keys.is_complete(),
+            // A script that asks for JSON reads the field `healthy`.
+            Report::Health(health) => !self.json && health.healthy == Some(false),
             _ => matches!(report, Report::Tls { error: Some(_), .. }),
         };
         Entry::Report { text: report.render(self.json), is_error, is_incomplete }

@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
 use memberlist_tests::process::names;
-use memberlist_tests::program::{Agent, TempDir, cluster, program, run_to_end};
+use memberlist_tests::program::{Agent, TempDir, cluster, cluster_with, program, run_to_end};
 use serde_json::{Value, json};
 
 use crate::output::log_of;
@@ -64,7 +64,7 @@ fn after_a_rotation_agents_with_the_old_key_cannot_join() {
     let [mut a, mut b] = cluster(["a", "b"], &flags);
     assert_eq!(keys(&mut a), [(fingerprint(&old), 2, 2)]);
 
-    let answer = b.ask("keys rotate", "keys");
+    let answer = b.ask("keys rotate --force", "keys");
     let new = answer["key"].as_str().unwrap().to_owned();
     assert_ne!(new, fingerprint(&old));
     for agent in [&mut a, &mut b] {
@@ -315,7 +315,10 @@ fn keys_and_seeds_are_accepted_as_people_type_them() {
 
 #[test]
 fn a_rotation_reports_that_it_was_resumed_and_which_key_admits_a_given_up_member() {
-    let [mut a, b] = cluster(["a", "b"], &["--preset", "local", "--key", &keygen(&[])]);
+    let (dir, key) = (TempDir::new("resumed"), keygen(&[]));
+    let [mut a, b] = cluster_with(["a", "b"], |name| {
+        ["--preset", "local", "--key", &key, "--keyring", &dir.file(name)].map(String::from).into()
+    });
     drop(b);
     a.event_of("dead", "b");
     a.ask("keys rotate", "error");

@@ -6,6 +6,7 @@
 
 mod control;
 mod crashes;
+mod defaults;
 mod deploy;
 mod files;
 mod foreign;

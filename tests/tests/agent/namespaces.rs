@@ -43,10 +43,10 @@ impl Namespaces {
         command
     }
 
-    /// Starts an agent with `--json` on a host.
+    /// Starts an agent with `--json` on a host. It needs no key, since the network is the test's.
     pub(crate) fn start(&self, host: usize, name: &'static str, more: &[&str]) -> Agent {
         let mut command = self.command(host, program().to_str().unwrap());
-        command.args(["--name", name, "--json"]).args(more).env_remove("RUST_LOG");
+        command.args(["--name", name, "--json", "--insecure"]).args(more).env_remove("RUST_LOG");
         if !more.contains(&"--preset") {
             command.args(["--preset", "local"]);
         }

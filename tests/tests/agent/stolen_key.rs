@@ -218,3 +218,22 @@ fn the_steps_for_keyring_files_exclude_the_thief() {
         }
     }
 }
+
+#[test]
+fn an_exclusion_that_misses_a_member_acts_but_fails() {
+    let [.., activate, rotate] = scripts::<6>("With a join key");
+    let join_key = keygen(&[]);
+    let cluster = Cluster::start("absent", &join_key, &["--join-key-file", "cluster.key"]);
+    let [a, b] = &cluster.trusted;
+    cluster.run(rotate);
+    cluster.run("cp cluster.key new.key");
+    assert!(a.run(activate).status.success());
+
+    cluster.run(rotate);
+    b.agent.signal("TERM");
+    a.wait_for_members(2);
+    let output = a.run(&format!("{activate} --json"));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((output.status.code(), &report["missed_exclusion"]), (Some(1), &json!(["b"])));
+    assert_eq!(a.primary_key(), fingerprint(&join_key));
+}

@@ -136,7 +136,7 @@ fn three_agents_over_quic_join_and_exchange_messages() {
 
     // Keys are replaced as over other transports.
     assert_eq!(keys(c), [(fingerprint(&old), 3, 3)]);
-    let new = c.ask("keys rotate", "keys")["key"].as_str().unwrap().to_owned();
+    let new = c.ask("keys rotate --force", "keys")["key"].as_str().unwrap().to_owned();
     assert_eq!(keys(a), [(new, 3, 3)]);
     exchange_messages(&mut agents, "under a new key");
 
@@ -157,7 +157,7 @@ fn agents_over_quic_need_only_a_key() {
         };
         flags.into_iter().map(str::to_owned).collect()
     });
-    let new = agents[2].ask("keys rotate", "keys")["key"].as_str().unwrap().to_owned();
+    let new = agents[2].ask("keys rotate --force", "keys")["key"].as_str().unwrap().to_owned();
     assert_eq!(keys(&mut agents[0]), [(new, 3, 3)]);
     exchange_messages(&mut agents, "under a new key");
 }
@@ -378,7 +378,7 @@ fn the_list_of_a_replaced_directory_is_optional_and_watched() {
 
         fs::remove_file(dir.file("certs/a/ca.crl")).unwrap();
         reloaded(&mut seed);
-        assert!(admits(&seed, &dir, "deleted"));
+        assert!(!admits(&seed, &dir, "deleted"));
     }
 }
 

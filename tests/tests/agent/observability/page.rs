@@ -300,7 +300,7 @@ fn the_address_of_the_page_is_printed_as_text() {
     assert_ne!(at.parse::<std::net::SocketAddr>().unwrap().port(), 0);
 
     let help = String::from_utf8(run_to_end(&["run", "--help"]).stdout).unwrap();
-    assert!(help.contains("--http") && help.contains("NO AUTHENTICATION"), "{help}");
+    assert!(help.contains("--http-public") && help.contains("no authentication"), "{help}");
 }
 
 #[test]

@@ -1,0 +1,116 @@
+//! The agent protects its cluster and its keys unless a flag says otherwise.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Instant;
+
+use memberlist_tests::process::BOUND;
+use memberlist_tests::program::{Agent, KEY, TempDir, cluster_with, program, run_to_end};
+
+use crate::control::{ask, json, start};
+use crate::keys::{fingerprint, keygen, keys};
+use crate::observability::http;
+
+const OPEN: [&str; 6] = ["--name", "a", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1"];
+
+#[test]
+fn a_reachable_agent_without_keys_is_refused_with_advice_that_fits_its_format() {
+    for (mode, advice) in [
+        (&[][..], "--join-key-file cluster.key"),
+        (&["--wire", "hashicorp"], "--keyring FILE"),
+        (&["serf"], "--keyring FILE"),
+    ] {
+        let output = run_to_end(&[mode, &OPEN].concat());
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert!(error.contains(advice) && error.contains("--insecure"), "{error}");
+    }
+}
+
+#[test]
+fn the_flag_or_the_setting_opts_out() {
+    let dir = TempDir::new("insecure");
+    let file = dir.file("agent.toml");
+    fs::write(&file, "insecure = true").unwrap();
+    for mode in ["run", "serf"] {
+        for opt_out in [&["--insecure"][..], &["--config", &file]] {
+            let mut command = Command::new(program());
+            command.arg(mode).args(OPEN).arg("--json").args(opt_out);
+            assert_eq!(Agent::spawn("a", command).members(), ["a"]);
+        }
+    }
+}
+
+#[test]
+fn only_the_page_checks_the_host_name_even_on_a_wildcard_address() {
+    for (flags, of_page) in [(&[][..], 403), (&["--http-public"], 200)] {
+        let (_a, bound) = http::start("a", &[&["--http", "0.0.0.0:0"], flags].concat());
+        let at = bound.replace("0.0.0.0", "127.0.0.1");
+        http::until(&at, "/readyz", "readiness", |answer| answer.status == 200);
+        let status = |route| {
+            http::request(&at, &format!("GET {route} HTTP/1.0\r\nHost: other.example\r\n\r\n"))
+                .status
+        };
+        assert_eq!(["/", "/state.json", "/explain/a"].map(status), [of_page; 3]);
+        assert_eq!(["/metrics", "/healthz", "/readyz"].map(status), [200; 3]);
+    }
+}
+
+#[test]
+fn health_fails_for_an_unhealthy_node_unless_it_prints_json() {
+    let dir = TempDir::new("health");
+    let a = start(&dir, "a", &["--key", KEY]);
+    let _b = start(&dir, "b", &["--key", &keygen(&[]), "--join", &a.addr]);
+
+    let began = Instant::now();
+    while json(&ask(&dir, &["health", "--agent", "b", "--json"]))["healthy"] == true {
+        assert!(began.elapsed() < BOUND, "b stays healthy");
+    }
+    let output = ask(&dir, &["health", "--agent", "b"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(output.stdout.starts_with(b"health") && output.stderr.is_empty(), "{output:?}");
+
+    let _c = start(&dir, "c", &[]);
+    assert!(ask(&dir, &["health", "--agent", "c"]).status.success());
+}
+
+#[test]
+fn a_rotation_is_refused_if_a_member_could_not_restart_with_the_generated_key() {
+    let dir = TempDir::new("unsaved");
+    let [mut a, mut b] = cluster_with(["a", "b"], |name| {
+        let mut flags = ["--preset", "local", "--key", KEY].map(String::from).to_vec();
+        if name == "a" {
+            flags.extend(["--keyring".to_owned(), dir.file("a.json")]);
+        }
+        flags
+    });
+
+    for agent in [&mut a, &mut b] {
+        let error = agent.ask("keys rotate", "error")["error"].to_string();
+        assert!(error.contains("lock them out: b.") && error.contains("--force"), "{error}");
+    }
+    assert_eq!(keys(&mut a), [(fingerprint(KEY), 2, 2)]);
+
+    let supplied = keygen(&[]);
+    assert_eq!(a.ask(&format!("keys rotate {supplied}"), "keys")["key"], fingerprint(&supplied));
+    assert_ne!(a.ask("keys rotate --force", "keys")["key"], fingerprint(&supplied));
+}
+
+#[test]
+fn keygen_makes_only_a_new_file_private() {
+    let dir = TempDir::new("keygen");
+    let path = dir.file("key");
+    for (content, before, after) in
+        [("", 0o644, 0o600), ("", 0o640, 0o600), ("# old\n", 0o640, 0o640)]
+    {
+        fs::write(&path, content).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();
+        let file = File::options().append(true).open(&path).unwrap();
+        let output = Command::new(program()).arg("keygen").stdout(file).output().unwrap();
+
+        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, after);
+        assert_eq!(fs::read_to_string(&path).unwrap().len(), content.len() + KEY.len() + 1);
+    }
+}
