@@ -65,13 +65,17 @@ async fn a_worn_key_is_replaced_once_and_keeps_a_day_of_grace() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_usage_of_the_whole_cluster_starts_a_rotation() {
-    for counts in [[0; 3], [0, 0, 2 * WORN]] {
+    for counts in [[0; 3], [0, 0, WORN + WORN / 2]] {
         let cluster = cluster_with(counts, with_join_key, |_, _| {}).await;
-        // The first step of a manual rotation must stay as it is.
-        cluster.keys(0).install(key(2)).await;
+        // A manual rotation that is halfway through must stay as it is.
+        for i in 0..3 {
+            cluster.keys(i).install_here(key(2)).await.unwrap();
+        }
+        cluster.keys(0).activate_here(fingerprint(2)).await.unwrap();
         sleep(MINUTE * 15).await;
 
-        assert!(cluster.all_hold(&[1, 9, 2].map(fingerprint)), "{counts:?}");
+        let primaries = [0, 1, 2].map(|i| cluster.primary(i));
+        assert_eq!(primaries, [2, 1, 1].map(fingerprint), "{counts:?}");
         let listed = cluster.keys(0).list().await;
         assert!(listed.expiring.is_empty() && listed.overdue.is_none(), "{listed:?}");
     }
