@@ -224,8 +224,7 @@ pub struct Node {
     pub wide_ipv4: bool,
     /// Fields that later releases add to the record.
     ///
-    /// Empty for Go nodes and nodes of release 0.1.0, and for records that such a node has
-    /// forwarded.
+    /// Empty for Go nodes, and for records that a Go node has forwarded.
     pub extensions: Extensions,
 }
 

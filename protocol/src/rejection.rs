@@ -30,7 +30,7 @@ named_enum! {
 
 impl Rejection {
     /// Splits a peer's error text into the reason and the message. Returns `None` if it has no
-    /// reason prefix, as with older nodes.
+    /// reason prefix, as with Go nodes.
     pub(crate) fn parse(text: &str) -> Option<(Self, &str)> {
         let (word, rest) = text.split_once(": ")?;
         let reason = Self::VARIANTS.iter().find(|reason| reason.as_str() == word)?;

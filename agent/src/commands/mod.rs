@@ -91,9 +91,6 @@ pub(crate) const HELP: [(&str, &str); 36] = [
 /// The longest unknown word that an error repeats, in bytes. Keys are longer, and not repeated.
 const MAX_ECHO_BYTES: usize = 16;
 
-/// The start of the error for a line whose first word is no command.
-pub(crate) const UNKNOWN_COMMAND: &str = "unknown command";
-
 /// Parses a line: words, or a JSON list of strings. Returns `None` if it is blank.
 pub(crate) fn parse(line: &str) -> Result<Option<Command>, BadCommand> {
     if !line.trim_start().starts_with('[') {
@@ -111,7 +108,7 @@ fn parse_arguments(mut arguments: Arguments<'_>) -> Result<Option<Command>, BadC
     let mut commands = HELP.iter().filter_map(|(usage, _)| usage.split(' ').next());
     let Some(command) = commands.find(|command| *command == word) else {
         let echo = if word.len() <= MAX_ECHO_BYTES { format!(" {word:?}") } else { String::new() };
-        let text = format!("{UNKNOWN_COMMAND}{echo}; \"help\" lists the commands");
+        let text = format!("unknown command{echo}; \"help\" lists the commands");
         return Err(BadCommand { command: None, text });
     };
     let parsed = match SerfCommand::parse(command, arguments) {

@@ -296,7 +296,7 @@ pub(crate) struct MemberReport {
     pub(super) incarnation: u32,
     /// `false` if the member is suspected again and again.
     pub(super) steady: bool,
-    /// Changes when the member restarts. Go nodes and releases before 0.1.2 have none.
+    /// Changes when the member restarts. Go nodes have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) run_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

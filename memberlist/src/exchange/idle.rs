@@ -28,8 +28,7 @@ use crate::stream::open::{DONE, destination};
 
 /// Many proxies close a connection after 30 s without data.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
-/// The acceptor gives up on an opener that is silent for this long. Release 0.1.1 only sends a
-/// keepalive once a minute.
+/// The acceptor gives up on an opener that is silent for five keepalives.
 const MAX_SILENCE: Duration = Duration::from_secs(130);
 const KEEPALIVE: u8 = 0;
 const GOODBYE: u8 = 1;

@@ -1,4 +1,4 @@
-//! The request for a member's key status. Earlier releases reject its topic.
+//! The request for a member's key status.
 
 use std::net::SocketAddr;
 

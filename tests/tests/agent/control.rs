@@ -199,32 +199,6 @@ fn a_command_that_is_cut_off_or_endless_is_not_executed() {
     assert!(text.contains("more than 2097152 bytes"), "{text}");
 }
 
-/// Answers as an agent of an earlier release, which reads no lists. Returns the lines of this
-/// number of clients.
-fn earlier_agent(listener: &UnixListener, clients: usize) -> Vec<String> {
-    let serve = |client: UnixStream| {
-        let line = BufReader::new(&client).lines().nth(1).transpose().unwrap().unwrap_or_default();
-        let is_list = line.starts_with('[');
-        let text = if is_list { "error  unknown command" } else { "done" };
-        let answer = serde_json::json!({"is_error": is_list, "text": text});
-        if !line.is_empty() {
-            writeln!(&client, "{answer}").unwrap();
-        }
-        line
-    };
-    listener.incoming().take(clients).map(|client| serve(client.unwrap())).collect()
-}
-
-#[test]
-fn an_agent_of_an_earlier_release_gets_the_command_as_a_line() {
-    let dir = TempDir::new("control-earlier");
-    let path = dir.file("a.sock");
-    let listener = UnixListener::bind(&path).unwrap();
-    let agent = std::thread::spawn(move || earlier_agent(&listener, 2));
-    assert_eq!(ask(&dir, &["event", "a b", "c", "--socket", &path]).stdout, b"done\n");
-    assert_eq!(agent.join().unwrap()[1], "event \"a b\" c");
-}
-
 #[test]
 #[ignore = "needs root"]
 fn no_key_is_sent_to_the_socket_of_another_user() {

@@ -1,6 +1,4 @@
 //! Rolling upgrades from an earlier release, whose agent `.ci/full upgrade` builds.
-//!
-//! Agents up to 0.1.8 use `ring`, so these clusters also mix TLS providers.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

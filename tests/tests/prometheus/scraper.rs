@@ -216,14 +216,6 @@ impl Scraper {
         }
     }
 
-    /// Removes a metric from the stored series.
-    pub(crate) fn remove_metric(&mut self, name: &str) {
-        assert!(!self.input_series(&[name].into()).is_empty(), "no node has exported {name}");
-        for samples in &mut self.instances {
-            samples.retain(|series, _| name_of(series) != name);
-        }
-    }
-
     /// Returns the length of the time axis.
     pub(crate) fn duration(&self) -> Duration {
         Duration::from_secs(self.second)

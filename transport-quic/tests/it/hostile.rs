@@ -21,19 +21,26 @@ use crate::common::{
     TIMEOUT, bind, bind_with, ca, exchange, recv, ring_provider, to, until, within,
 };
 
-const WITHOUT_HELLO: &[u8] = b"memberlist/1";
-const WITH_HELLO: &[u8] = b"memberlist/2";
-
 /// A plain QUIC client with a certificate of the cluster. It can break all rules of the protocol.
 async fn insider(ca: &ClusterCa, server: &QuicTransport) -> (quinn::Endpoint, quinn::Connection) {
-    insider_with(ca, server, quinn::TransportConfig::default(), WITHOUT_HELLO).await
+    let (endpoint, connection) = connect(ca, server, quinn::TransportConfig::default()).await;
+    send_hello(&endpoint, &connection).await;
+    (endpoint, connection)
 }
 
-async fn insider_with(
+async fn send_hello(endpoint: &quinn::Endpoint, connection: &quinn::Connection) {
+    let ip = std::net::Ipv4Addr::LOCALHOST.to_ipv6_mapped().octets();
+    let port = endpoint.local_addr().unwrap().port().to_be_bytes();
+    let mut hello = connection.open_uni().await.unwrap();
+    hello.write_all(&[&ip[..], &port].concat()).await.unwrap();
+    hello.finish().unwrap();
+}
+
+/// Completes only the TLS handshake.
+async fn connect(
     ca: &ClusterCa,
     server: &QuicTransport,
     transport: quinn::TransportConfig,
-    alpn: &[u8],
 ) -> (quinn::Endpoint, quinn::Connection) {
     let certificate = ca.issue("insider").unwrap();
     let chain = vec![CertificateDer::from_pem_slice(certificate.cert_pem.as_bytes()).unwrap()];
@@ -47,7 +54,7 @@ async fn insider_with(
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)
         .unwrap();
-    tls.alpn_protocols = vec![alpn.to_vec()];
+    tls.alpn_protocols = vec![b"memberlist/2".to_vec()];
     let tls = QuicClientConfig::try_from(tls).unwrap();
     let mut endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
     let mut config = quinn::ClientConfig::new(Arc::new(tls));
@@ -264,7 +271,7 @@ async fn a_peer_without_datagrams_is_refused() {
     let before = node.stats().handshakes_failed;
     let mut transport = quinn::TransportConfig::default();
     transport.datagram_receive_buffer_size(None);
-    let (_endpoint, connection) = insider_with(&ca, &node, transport, WITHOUT_HELLO).await;
+    let (_endpoint, connection) = connect(&ca, &node, transport).await;
     let end = within("the refusal", connection.closed()).await;
     assert!(end.to_string().contains("datagrams"), "{end}");
     assert_eq!(node.stats().handshakes_failed, before + 1);
@@ -278,7 +285,8 @@ async fn one_port_cannot_evade_the_limit_of_its_source() {
     let node = bind_with(ca.tls("node").unwrap(), |config| config.max_connections_per_source = 1);
     let (endpoint, _first) = insider(&ca, &node).await;
     let dial = || within("a handshake", endpoint.connect(node.advertise_addr(), "node").unwrap());
-    let _second = dial().await.unwrap();
+    let second = dial().await.unwrap();
+    send_hello(&endpoint, &second).await;
     until("both are accepted", || node.connections().len() == 2).await;
 
     let _third = dial().await;
@@ -290,8 +298,7 @@ async fn a_peer_with_an_invalid_hello_is_counted_and_known_by_its_source() {
     pace_paused_clock();
     let ca = ca();
     let node = bind(ca.tls("node").unwrap());
-    let (endpoint, connection) =
-        insider_with(&ca, &node, quinn::TransportConfig::default(), WITH_HELLO).await;
+    let (endpoint, connection) = connect(&ca, &node, quinn::TransportConfig::default()).await;
     let mut hello = connection.open_uni().await.unwrap();
     hello.write_all(b"short").await.unwrap();
     hello.finish().unwrap();
@@ -307,8 +314,7 @@ async fn a_connection_that_ends_before_its_hello_replaces_no_other() {
     pace_paused_clock();
     let ca = ca();
     let node = bind(ca.tls("node").unwrap());
-    let (endpoint, working) =
-        insider_with(&ca, &node, quinn::TransportConfig::default(), WITH_HELLO).await;
+    let (endpoint, working) = connect(&ca, &node, quinn::TransportConfig::default()).await;
     working.open_uni().await.unwrap().finish().unwrap();
     until("it is accepted", || node.stats().connections_accepted == 1).await;
 
@@ -329,7 +335,8 @@ async fn few_packets_are_sent_on_streams_at_once() {
     let node = bind(ca.tls("node").unwrap());
     let mut transport = quinn::TransportConfig::default();
     transport.datagram_receive_buffer_size(Some(100));
-    let (endpoint, _connection) = insider_with(&ca, &node, transport, WITHOUT_HELLO).await;
+    let (endpoint, connection) = connect(&ca, &node, transport).await;
+    send_hello(&endpoint, &connection).await;
     until("it is accepted", || node.connections().len() == 1).await;
 
     let peer = endpoint.local_addr().unwrap().into();

@@ -222,7 +222,7 @@ async fn clients_without_certificate_or_alpn_are_refused() {
     let ca = ca();
     let node = bind(ca.tls("node").unwrap());
     let mut without = builder(&ca).with_no_client_auth();
-    without.alpn_protocols = vec![b"memberlist/1".to_vec()];
+    without.alpn_protocols = vec![b"memberlist/2".to_vec()];
     let error = close_reason(without, &node).await;
     assert!(error.to_string().to_lowercase().contains("certificate"), "{error}");
 
@@ -266,7 +266,7 @@ async fn the_error_for_another_service_says_so() {
     });
     let node = bind(ca.tls("node").unwrap());
     let text = refusal(&node, &addr.into()).await;
-    assert!(text.contains("memberlist/1"), "{text}");
+    assert!(text.contains("memberlist/2"), "{text}");
 }
 
 fn named(transport: &QuicTransport, name: &str) -> Destination {

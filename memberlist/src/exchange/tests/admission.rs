@@ -8,7 +8,7 @@ use crate::stream::refused::UNKNOWN_TOPIC;
 
 /// Returns a client whose server serves one stream at a time.
 fn client_of_small_server() -> (Client, IncomingRequests) {
-    let client = Client::new(node("a"), Release::Current);
+    let client = Client::new(node("a"));
     let requests = client.start_server(node("b"), 1);
     (client, requests)
 }
@@ -59,14 +59,12 @@ async fn a_busy_node_accepts_no_idle_or_multiplexed_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_requests_leave_the_protocol_its_streams() {
-    for release in [Release::V0_1_2, Release::Current] {
-        let client = Client::new(node("a"), release);
-        let mut requests = client.start_server(node("b"), 1);
-        let (response, ()) = tokio::join!(client.fetch("b", 0), async {
-            let request = requests.next().await.unwrap();
-            assert_eq!(treatment(&client).await, "served", "{release:?}");
-            request.respond("");
-        });
-        assert_eq!(response, Ok(0));
-    }
+    let client = Client::new(node("a"));
+    let mut requests = client.start_server(node("b"), 1);
+    let (response, ()) = tokio::join!(client.fetch("b", 0), async {
+        let request = requests.next().await.unwrap();
+        assert_eq!(treatment(&client).await, "served");
+        request.respond("");
+    });
+    assert_eq!(response, Ok(0));
 }

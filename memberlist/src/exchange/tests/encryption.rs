@@ -47,32 +47,28 @@ async fn a_plaintext_stream_takes_no_calls_once_encryption_is_on() {
         encryption.verify_incoming = false;
         node_with(name, WireFormat::Native, encryption)
     };
-    for release in [Release::V0_1_3, Release::Current] {
-        let client = Client::new(before_encryption("a"), release);
-        client.start_responder(before_encryption("b"));
-        let keys = client.shared.context.layers.sealing.keys().unwrap();
+    let client = Client::new(before_encryption("a"));
+    client.start_responder(before_encryption("b"));
+    let keys = client.shared.context.layers.sealing.keys().unwrap();
 
-        for (encrypts, streams) in [(false, 1), (false, 1), (true, 2), (true, 2)] {
-            keys.encrypt_outgoing.store(encrypts, Relaxed);
-            client.fetch("b", 0).await.unwrap();
-            assert_eq!(client.streams_opened(), streams, "{release:?}");
-        }
+    for (encrypts, streams) in [(false, 1), (false, 1), (true, 2), (true, 2)] {
+        keys.encrypt_outgoing.store(encrypts, Relaxed);
+        client.fetch("b", 0).await.unwrap();
+        assert_eq!(client.streams_opened(), streams);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_outlasts_its_key_only_if_the_server_follows_a_rotation() {
-    for (release, streams) in [(Release::V0_1_3, 2), (Release::Current, 1)] {
-        let own_keys = keyring(1);
-        let client = Client::new(native_node("a", &own_keys), release);
-        client.start_responder(native_node("b", &keyring(1)));
+async fn a_stream_outlasts_its_key() {
+    let own_keys = keyring(1);
+    let client = Client::new(native_node("a", &own_keys));
+    client.start_responder(native_node("b", &keyring(1)));
 
-        for primary in [1, 1, 2, 2] {
-            own_keys.activate(&key(primary).fingerprint()).unwrap();
-            client.fetch("b", 0).await.unwrap();
-        }
-        assert_eq!(client.streams_opened(), streams, "{release:?}");
+    for primary in [1, 1, 2, 2] {
+        own_keys.activate(&key(primary).fingerprint()).unwrap();
+        client.fetch("b", 0).await.unwrap();
     }
+    assert_eq!(client.streams_opened(), 1);
 }
 
 /// In Go's format a message is one frame, and a busy node reads too little of a long one to decrypt
@@ -81,7 +77,7 @@ async fn a_stream_outlasts_its_key_only_if_the_server_follows_a_rotation() {
 async fn a_busy_node_encrypts_its_reply_only_if_it_has_decrypted_the_request() {
     let go_node = |name| node_with(name, WireFormat::Hashicorp, Encryption::new(keyring(1)));
     for (len, prefix) in [(100, ""), (100_000, "unauthenticated answer: ")] {
-        let client = Client::new(go_node("a"), Release::Current);
+        let client = Client::new(go_node("a"));
         let _requests = client.start_server(go_node("b"), 1);
         let _silent = client.open().await;
 
@@ -105,7 +101,7 @@ fn state_machine(name: &str, addr: SocketAddr) -> Membership {
 #[tokio::test(start_paused = true)]
 async fn a_state_is_not_merged_if_its_key_is_removed_during_the_push_pull() {
     for is_removed in [false, true] {
-        let client = Client::new(native_node("a", &keyring(1)), Release::Current);
+        let client = Client::new(native_node("a", &keyring(1)));
         let server_keys = keyring(2);
         let (to_driver, mut commands) = mpsc::channel(1);
         let server =

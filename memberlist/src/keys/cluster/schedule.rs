@@ -219,8 +219,7 @@ impl KeyManager<'_> {
         let mut removable = SortedSet::new();
         let mut blocked = Ok(());
         for key in listed.keys().into_keys() {
-            // Older releases keep a key if they miss its removal, so removed keys can still show up
-            // here.
+            // A member may learn of a removal late, so removed keys can still show up here.
             let is_expired = listed.expiring.get(&key).is_some_and(Duration::is_zero)
                 || self.local.state().is_removed(&key);
             if !is_expired {

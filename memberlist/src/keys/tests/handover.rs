@@ -1,10 +1,9 @@
-//! Handovers of the primary key that the receiver rejects, or takes only through key requests.
+//! Handovers of the primary key that the receiver rejects.
 
 use memberlist_protocol::wire::stream::Busy;
 use memberlist_transport::RateLimit;
 
 use super::*;
-use crate::command::PeerWithOtherKey;
 use crate::keys::handover::send_primary_key;
 use crate::stream::refused::{RETRY_AFTER, WRONG_KEY};
 
@@ -30,9 +29,8 @@ async fn warns_of(response: MessageFrames, has_key: bool) -> bool {
         channel.send(response).await.unwrap();
     };
     let client = KeyClient { transport: &transport, context: &context, keys: &keys };
-    let receiver =
-        PeerWithOtherKey { peer: peer("member"), key: name(1), _transfer: None, joins: false };
-    let ((), is_sent) = tokio::join!(responding, send_primary_key(client, receiver));
+    let receiver = peer("member");
+    let ((), is_sent) = tokio::join!(responding, send_primary_key(client, &receiver, name(1)));
     assert!(!is_sent);
 
     // A warning would have used up the limit.
@@ -45,45 +43,4 @@ async fn a_receiver_that_has_removed_the_older_key_causes_no_warning() {
     assert!(!warns_of(MessageFrames::busy(&busy), true).await);
     assert!(!warns_of(MessageFrames::error(Dialect::Native, WRONG_KEY), false).await);
     assert!(warns_of(MessageFrames::error(Dialect::Native, "disk full"), true).await);
-}
-
-/// Answers as a release that has key requests, but neither a history nor offers.
-async fn serve_as_earlier_release(transport: &MemoryTransport, side: &Side) {
-    loop {
-        let (stream, _) = transport.accept_stream().await.unwrap();
-        let mut channel = Channel::accepted(Box::new(stream), side.context.clone());
-        let Ok(StreamItem::Request { topic, body }) = channel.receive_fresh().await else {
-            panic!("expected a request");
-        };
-        if topic == TOPIC {
-            requests::serve(&mut channel, &side.keys, &peer("sender"), &body).await.unwrap();
-        } else {
-            channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await.unwrap();
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_earlier_release_activates_the_key_only_if_it_joins_or_uses_a_join_key() {
-    for (joins, is_join_key, primary) in [(false, false, 1), (true, false, 2), (false, true, 2)] {
-        let network = MemoryNetwork::new(1);
-        let far = network.bind(peer("member").addr).unwrap();
-        let transport = network.bind("10.0.0.2:7946".parse().unwrap()).unwrap();
-        let (Side { context, keys }, member) = (side("sender", &[1]), side("member", &[1]));
-        keys.apply(&KeyRequest::Install(key(2)), Network).await.unwrap();
-        keys.apply(&KeyRequest::Activate(name(2).to_bytes(), None), Network).await.unwrap();
-        if is_join_key {
-            keys.set_join_keys(&[key(1)]).unwrap();
-        }
-
-        let client = KeyClient { transport: &transport, context: &context, keys: &keys };
-        let receiver =
-            PeerWithOtherKey { peer: peer("member"), key: name(1), _transfer: None, joins };
-        tokio::select! {
-            () = serve_as_earlier_release(&far, &member) => {}
-            is_sent = send_primary_key(client, receiver) => assert!(is_sent),
-        }
-        assert!(holds(&member, 2));
-        assert_eq!(member.keys.keyring.primary(), name(primary), "{joins}, {is_join_key}");
-    }
 }

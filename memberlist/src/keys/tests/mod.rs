@@ -20,7 +20,7 @@ use memberlist_security::{
 use memberlist_transport::memory::{MemoryNetwork, MemoryTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-use super::exchange::{KeyClient, history, requests, status};
+use super::exchange::{KeyClient, requests, status};
 use super::local::LocalKeys;
 use super::state::Origin::{Network, Operator};
 use super::*;
@@ -30,7 +30,6 @@ use crate::layers::{LayerError, Sealing};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::refused::UNKNOWN_TOPIC;
 
 fn key(n: u8) -> SecretKey {
     SecretKey::from_bytes(&[n; 32]).unwrap()
@@ -277,39 +276,6 @@ async fn a_change_counts_as_saved_if_an_unwritable_file_already_has_it() {
     keys.apply(&KeyRequest::Install(key(2)), Network).await.unwrap();
     let unsaved = keys.apply(&KeyRequest::Install(key(3)), Network).await;
     assert!(matches!(unsaved, Err(KeyFailure::NotSaved(_))), "{unsaved:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_an_unknown_topic_shows_an_earlier_release() {
-    let network = MemoryNetwork::new(1);
-    let [near, far] =
-        ["10.0.0.2:7946", "10.0.0.1:7946"].map(|at| network.bind(at.parse().unwrap()).unwrap());
-    let Side { context, keys } = side("asker", &[1]);
-    let member = side("member", &[1]);
-
-    for (prefix, is_earlier) in [(UNKNOWN_TOPIC, true), ("out of memory at topic ", false)] {
-        let rejecting = async {
-            for _ in 0..2 {
-                let (stream, _) = far.accept_stream().await.unwrap();
-                let mut channel = Channel::accepted(Box::new(stream), member.context.clone());
-                let Ok(StreamItem::Request { topic, .. }) = channel.receive_fresh().await else {
-                    panic!("expected a request");
-                };
-                channel.send_error(&format!("{prefix}{topic}")).await.unwrap();
-            }
-        };
-        let asking = async {
-            let to = peer("member");
-            let client = KeyClient { transport: &near, context: &context, keys: &keys };
-            let status = status::ask(client, &to).await;
-            let history = history::ask(client, &to, None, Default::default()).await;
-            [status.map(|it| it.is_none()), history.map(|it| it.is_none())]
-        };
-        let ((), answers) = tokio::join!(rejecting, asking);
-        for answer in answers {
-            assert_eq!(answer.is_ok_and(|is_none| is_none), is_earlier, "{prefix}");
-        }
-    }
 }
 
 /// The keyring of the stream's start has key 1 too, but the request has not used that key.

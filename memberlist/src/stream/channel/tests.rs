@@ -142,18 +142,11 @@ async fn a_response_is_fresh_only_after_an_encrypted_request_in_the_native_forma
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_is_fresh_only_after_a_challenge() {
-    for answers_challenge in [true, false] {
-        let (mut opener, mut acceptor) = connect(&lenient(true));
-        if !answers_challenge {
-            opener.number = FrameNumber::default();
-        }
-        tokio::spawn(async move { opener.call(hello()).await });
-        acceptor.receive_fresh().await.unwrap();
-
-        assert!(acceptor.opened_with().is_some());
-        assert_eq!(acceptor.fresh_key().is_some(), answers_challenge);
-    }
+async fn an_opener_cannot_opt_out_of_the_challenge() {
+    let (mut opener, mut acceptor) = connect(&lenient(true));
+    opener.number = FrameNumber::default();
+    opener.ask(hello()).await.unwrap();
+    assert!(acceptor.receive_fresh().await.is_err());
 }
 
 /// The stream buffers writes as TLS does, so only its flush and its shutdown wait for the peer.
@@ -182,9 +175,7 @@ async fn a_rejected_peer_cannot_keep_its_stream_open() {
 async fn keepalives_leave_a_waiting_peer_time_for_an_outage_of_a_third_of_the_timeout() {
     let context = StreamContext::testing("a", Default::default());
     let (mut opener, mut acceptor) = connect(&context);
-    tokio::spawn(
-        async move { acceptor.keep_peer_waiting(std::future::pending::<()>(), false).await },
-    );
+    tokio::spawn(async move { acceptor.keep_peer_waiting(std::future::pending::<()>()).await });
 
     for _ in 0..3 {
         let item = timeout(context.timeout * 2 / 3, opener.receive()).await;

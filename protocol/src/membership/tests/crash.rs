@@ -276,7 +276,7 @@ fn members_without_the_capability_are_neither_watched_nor_asked() {
     off.advance(secs(5));
     assert_eq!(requests(&mut off), []);
     assert!(!off.machine.own().node.supports(Capability::ShowsCrashes));
-    // The caller may not support idle streams, as programs of the first release.
+    // The caller may not support idle streams.
     let mut unsupported = SingleNode::new(quiet());
     add(&mut unsupported, 1..=9);
     unsupported.healthy = true;

@@ -20,7 +20,7 @@ pub(super) fn copy(net: &Net, at: usize, of: usize) -> MemberState {
 fn is_current(net: &Net, of: usize) -> bool {
     let own = copy(net, of, of);
     let has_it = |at| copy(net, at, of).version() == own.version() && copy(net, at, of) == own;
-    (0..net.hosts.len()).filter(|at| !net.released.contains(at)).all(has_it)
+    (0..net.hosts.len()).filter(|at| !net.without_extensions.contains(at)).all(has_it)
 }
 
 /// Returns how long it takes until all copies are current, in steps of 10 ms.
@@ -342,7 +342,7 @@ fn a_flood_of_changes_keeps_to_its_budget_and_costs_no_probe() {
 #[test]
 fn old_nodes_get_no_member_state_and_do_not_hold_it_up() {
     let mut net = Net::separate(12, Config::lan(), 1);
-    net.released = (0..12).step_by(2).collect();
+    net.without_extensions = (0..12).step_by(2).collect();
     for i in 1..12 {
         if i % 2 == 1 {
             fill(&mut net, i, 20);
@@ -353,7 +353,7 @@ fn old_nodes_get_no_member_state_and_do_not_hold_it_up() {
     converge(&mut net, secs(20));
     set(&mut net, 1, "key", 1);
     converge(&mut net, ms(100));
-    let is_for_old = |sent: &Sent| net.released.iter().any(|i| sent.to.addr == addr(*i));
+    let is_for_old = |sent: &Sent| net.without_extensions.iter().any(|i| sent.to.addr == addr(*i));
     let mut for_old = net.log.iter().filter(|(_, sent)| is_for_old(sent));
     assert!(for_old.all(|(_, sent)| !sent.kinds().contains(&MessageKind::MemberState)));
 }

@@ -44,7 +44,8 @@ fn delivery(version: u64, values: usize) -> Vec<u8> {
     for key in 0..values {
         Entry { key: &format!("{key:02}"), version, value: Some(&value) }.write(&mut entries);
     }
-    let pull = Pull { wants_all: false, delivers: true, large: LargeChanges::Always, server: "n0" };
+    let pull =
+        Pull { wants_all: false, delivers: true, large: LargeChanges::IfNoSmall, server: "n0" };
     let mut body = pull.encode(std::iter::empty());
     let changes = (Span { since: 0, version, floor: 0 }, [&*entries].into_iter());
     assert!(Delta::write(("n1", RUN), changes, usize::MAX, &mut body));
@@ -65,7 +66,7 @@ fn pulls(one: &mut SingleNode) -> (Vec<OperationId>, Vec<Vec<String>>) {
 
 /// Responds to a pull that the changes of `n1` are too large to include.
 fn omit_changes(one: &mut SingleNode, pull: OperationId) {
-    let body = [vec![member_state::answer_flags(false)], notice("n1")].concat();
+    let body = [vec![member_state::NO_FLAGS], notice("n1")].concat();
     one.machine.handle_stream_response(pull, StreamResponse::MemberState(body.into()), one.now);
 }
 
@@ -194,7 +195,7 @@ fn a_map_that_a_pull_lists_many_times_is_sent_once() {
     let pull = Pull { wants_all: false, delivers: false, large: LargeChanges::Never, server: "n0" };
     let body = pull.encode([Head { member: "n1", run: RUN, version: 0 }; 10].into_iter());
     let response = one.machine.serve_member_state(&peer(2), &body, one.now).unwrap();
-    let (_, deltas) = member_state::read_answer(&response).unwrap();
+    let deltas = member_state::read_answer(&response).unwrap();
     assert_eq!(member_state::read_deltas(deltas, 10).count(), 1);
 }
 

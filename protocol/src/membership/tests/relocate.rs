@@ -77,7 +77,7 @@ fn a_node_takes_its_name_back() {
     assert_eq!(member.machine.member("n1").unwrap().addr(), addr(1));
 }
 
-/// The members of `SingleNode` announce no capabilities, like members of earlier releases.
+/// The members of `SingleNode` announce no capabilities, like Go nodes.
 #[test]
 fn members_of_earlier_releases_receive_a_leave_message_first() {
     let mut one = SingleNode::with_members(quiet(), 3);

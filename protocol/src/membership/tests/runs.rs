@@ -51,7 +51,7 @@ fn two_nodes_that_restart_together_show_their_new_runs() {
 #[test]
 fn a_member_without_extensions_is_asked_three_times() {
     let mut net = Net::cluster(2, Config::lan(), 1);
-    net.released = vec![1];
+    net.without_extensions = vec![1];
     net.run(secs(120));
     let asks = |(from, sent): &&(usize, Sent)| {
         *from == 0 && matches!(sent.messages()[0], Message::Alive(alive) if alive.node == "n1")

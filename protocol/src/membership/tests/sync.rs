@@ -136,7 +136,7 @@ fn a_member_that_sends_no_digest_gets_whole_states() {
     let mut config = Config::lan();
     config.push_pull_interval = secs(10);
     let mut one = SingleNode::with_members(config, 1);
-    // Acks have no digest, like those of older members.
+    // Acks have no digest, like those of Go nodes.
     one.healthy = true;
     one.advance(secs(65));
     let requests = std::iter::from_fn(|| one.machine.poll_stream_request());
@@ -321,7 +321,7 @@ fn a_node_that_receives_no_digests_stops_asking_for_them() {
     config.wire_format = WireFormat::Native;
     config.probe_interval = secs(1);
     let mut one = SingleNode::with_members(config, 3);
-    // Acks have no digest, like those of older members.
+    // Acks have no digest, like those of Go nodes.
     one.healthy = true;
     one.advance(secs(5));
     one.sent();

@@ -142,27 +142,10 @@ fn a_node_without_neighbours_treats_all_members_alike() {
 }
 
 #[test]
-fn some_pings_repeat_the_zone_for_as_long_as_a_member_has_none() {
-    for (zone, expected) in [("", 3..10), ("z0", 0..1)] {
-        let mut one = SingleNode::new(Config { zone: "z0".to_owned(), ..as_published(quiet()) });
-        one.healthy = true;
-        one.add_members([1]);
-        let extensions = crate::Extensions::own(&[], false, zone, crate::RunId::new(1), None);
-        one.receive(1, &[Message::announcement(alive("n1", 1, 2), extensions.as_bytes())]);
-        one.machine.testing_clear();
-
-        one.advance(secs(20));
-        let pings = one.sent_first(MessageKind::Ping);
-        let repeats = pings.iter().filter(|it| it.kinds().contains(&MessageKind::Alive)).count();
-        assert!(expected.contains(&repeats), "{repeats} with a member in zone {zone:?}");
-    }
-}
-
-#[test]
 fn zones_pass_nodes_that_drop_them() {
-    // Node 0 is of the release before the extension field, and all others join through it.
+    // Node 0 strips the extension field, as Go nodes do, and all others join through it.
     let mut net = Net::separate_with_zones(12, ZONES, Config { delta_sync: true, ..quiet() }, 8);
-    net.released = vec![0];
+    net.without_extensions = vec![0];
     net.restart(0);
     for i in 1..12 {
         net.call(i, |machine, _| machine.join(peer(0)));
@@ -247,7 +230,7 @@ fn members_without_a_zone_interrupt_no_broadcast() {
         // Random receivers would hide a gap.
         let config = Config { gossip_nodes: 0, ..quiet() };
         let mut net = Net::separate_with_zones(0, ZONES, config, 10);
-        net.released = without_zone.to_vec();
+        net.without_extensions = without_zone.to_vec();
         net.add_hosts(60);
         let mut net = net.adopt_all();
         assert!(net.hosts[0].machine.active_zone().is_some());

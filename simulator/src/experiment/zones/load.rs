@@ -33,7 +33,7 @@ enum Load {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Named {
     All,
-    /// Every second one. The others simulate nodes of release 0.1.0.
+    /// Every second one, as while zones are introduced.
     Half,
 }
 

@@ -78,10 +78,3 @@ pub(super) async fn a_member_that_is_reported_dead_in_gos_format_is_lost() -> Sc
     scraper.run(2).await;
     scraper
 }
-
-/// Nodes of earlier releases lack this counter.
-pub(super) async fn a_loss_is_reported_without_the_counter_of_lost_members() -> Scraper {
-    let mut scraper = an_unreachable_host_is_lost().await;
-    scraper.remove_metric("memberlist_members_lost");
-    scraper
-}
