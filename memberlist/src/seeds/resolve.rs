@@ -1,7 +1,7 @@
 //! Resolves a seed to addresses of possible members.
 //!
-//! Without the cargo feature `dns`, the system resolves host names. With it, this process queries
-//! the name servers itself: see [`Dns`](crate::Dns).
+//! The system resolves host names. The cargo feature `dns` adds SRV records and explicit name
+//! servers: see [`Dns`](crate::Dns).
 
 use std::net::SocketAddr;
 
@@ -42,7 +42,12 @@ impl Resolver {
             #[cfg(not(feature = "dns"))]
             return Err("SRV records need the cargo feature `dns`".to_owned());
         }
-        let target = Target { host: seed.host().to_owned(), port: seed.port(), weight: 1 };
+        let target = Target {
+            host: seed.host().to_owned(),
+            port: seed.port(),
+            weight: 1,
+            is_from_srv: false,
+        };
         Ok(vec![vec![target]])
     }
 

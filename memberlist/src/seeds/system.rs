@@ -11,7 +11,7 @@ use crate::seeds::target::{Target, Weighted};
 /// share a few threads.
 pub(crate) async fn addresses(targets: &[Target]) -> Result<Vec<Weighted>, String> {
     let mut result = Ok(Vec::new());
-    for Target { host, port, weight } in targets.iter().cloned() {
+    for Target { host, port, weight, .. } in targets.iter().cloned() {
         let lookup = move || (host.as_str(), port).to_socket_addrs();
         match detached::run(lookup).await.and_then(|looked_up| looked_up) {
             Ok(addrs) => return Ok(addrs.map(|addr| (addr, weight)).collect()),

@@ -4,13 +4,14 @@
 //! with `-- --ignored`.
 
 use std::fs;
-use std::net::{Ipv6Addr, UdpSocket};
+use std::net::UdpSocket;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::thread;
 
 use hickory_proto::op::Message;
-use hickory_proto::rr::rdata::A;
-use hickory_proto::rr::{RData, Record, RecordType};
+use hickory_proto::rr::rdata::{A, SRV};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::namespaces::Namespaces;
@@ -74,26 +75,35 @@ fn changed_hosts_and_name_servers_are_used_at_once() {
 #[test]
 #[ignore = "needs root, to create a mount namespace"]
 fn short_names_follow_the_search_list_of_resolv_conf() {
+    static PORT: OnceLock<u16> = OnceLock::new();
+    fn service(host: &str) -> RData {
+        RData::SRV(SRV::new(0, 1, *PORT.wait(), Name::from_ascii(host).unwrap()))
+    }
+
     serve_names("127.99.53.54", |name, kind| match (name, kind) {
         ("seeds.stage.test." | "seeds.eu.stage.test.", RecordType::A) => Some(SEED_RECORD),
         ("seeds.prod.test." | "seeds.eu.", RecordType::A) => Some(RData::A(A::new(127, 99, 0, 9))),
-        ("seeds.prod.test.", RecordType::AAAA) => Some(RData::AAAA(Ipv6Addr::LOCALHOST.into())),
+        ("_gossip._udp.stage.test.", RecordType::SRV) => Some(service("seeds.stage.test.")),
+        ("_gossip._udp.prod.test.", RecordType::SRV) => Some(service("seeds.prod.test.")),
         _ => None,
     });
     let dir = TempDir::new("search-list");
     let seed = Agent::start("seed", &["--preset", "local"]);
     let (_, port) = seed.addr.rsplit_once(':').unwrap();
+    PORT.set(port.parse().unwrap()).unwrap();
     let mut node = start_with_files_in(&dir);
 
-    for (lines, name) in [
-        ("domain prod.test\nsearch stage.test", "seeds"),
-        ("search prod.test\ndomain stage.test", "seeds"),
-        ("search other.test stage.test prod.test", "seeds"),
-        ("search stage.test\noptions ndots:2", "seeds.eu"),
+    let (host, dotted_host) = (&*format!("seeds:{port}"), &*format!("seeds.eu:{port}"));
+    for (lines, seed) in [
+        ("search other.test stage.test prod.test", host),
+        ("search stage.test\noptions ndots:2", dotted_host),
+        ("domain prod.test\nsearch stage.test", "_gossip._udp"),
+        ("search prod.test\ndomain stage.test", "_gossip._udp"),
+        ("search other.test stage.test prod.test", "_gossip._udp"),
     ] {
         fs::write(dir.file("resolv.conf"), format!("nameserver 127.99.53.54\n{lines}\n")).unwrap();
-        let joined = node.ask(&format!("join {name}:{port}"), "joined").to_string();
-        assert!(!joined.contains("127.99.0.9") && !joined.contains("::1"), "{lines}: {joined}");
+        let joined = node.ask(&format!("join {seed}"), "joined").to_string();
+        assert!(!joined.contains("127.99.0.9"), "{lines}: {joined}");
     }
 }
 
@@ -101,7 +111,7 @@ fn short_names_follow_the_search_list_of_resolv_conf() {
 /// can resolve it.
 #[test]
 #[ignore = "needs root, to create a network namespace"]
-fn the_resolver_of_the_system_is_the_last_resort() {
+fn the_system_resolves_host_names() {
     let hosts = Namespaces::new(1);
     let _seed = hosts.start(0, "seed", &["--bind", "127.0.0.1:7946"]);
     let mut node = hosts.start(0, "node", &["--bind", "127.0.0.1:7947"]);
