@@ -11,13 +11,16 @@
 //!
 //! Flags on the command line override the file, and `agent` overrides the other tables.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use memberlist::protocol::config_serde::{PRESET, SettingErrors, with_place};
+use memberlist::protocol::config_serde::read_table;
 use memberlist::{Config, EncryptionTable, SettingsFile, TransportConfig};
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
+use serde::de::{
+    Deserialize, DeserializeOwned, Deserializer, Error, MapAccess, SeqAccess, Visitor,
+};
+use serde_json::{Map, Value, json};
 
 use super::conflicts;
 use super::file_flags::FileFlags;
@@ -56,28 +59,21 @@ impl ConfigFile {
         file.settings = parse(path, text).map_err(|error| file.error(error))?;
         file.conflicts = conflicts::find(&Value::Object(file.settings.clone()));
 
-        let mut errors = Vec::new();
-        let agent = file.settings.remove("agent").unwrap_or_default();
-        match file.settings.remove("transport").map(|it| transport(it, &agent)).transpose() {
-            Ok(table) => file.transport = table,
-            Err(error) => errors.push(error),
-        }
-        match file.settings.remove("encryption").map(EncryptionTable::deserialize).transpose() {
-            Ok(table) => file.encryption = table,
-            Err(error) => errors.push(format!("`encryption`: {error}")),
-        }
-        match flags(&agent, known) {
-            Ok(flags) => file.flags = flags,
-            Err(error) => errors.push(error),
-        }
-        if errors.is_empty() {
-            return Ok(file);
-        }
+        file.take_tables(known).map_err(|error| file.error(error))?;
+        Ok(file)
+    }
 
-        // The message also has the errors of the other settings, so that users can correct all of
-        // them at once.
-        errors.extend(file.config(None).err());
-        Err(file.error(errors.join("; ")))
+    /// Moves the tables that flags can change out of `settings`.
+    fn take_tables(&mut self, known: &[&str]) -> Result<(), String> {
+        let agent = self.settings.remove("agent").unwrap_or_default();
+        self.flags = flags(&agent, known)?;
+        if let Some(table) = self.settings.remove("transport") {
+            self.transport = Some(transport(table, &agent)?);
+        }
+        if let Some(table) = self.settings.remove("encryption") {
+            self.encryption = read_entry("encryption", table)?;
+        }
+        Ok(())
     }
 
     /// Returns the text of an error in this file.
@@ -98,7 +94,7 @@ impl ConfigFile {
         if let Some(preset) = preset {
             let protocol = settings.entry("protocol").or_insert_with(|| Map::new().into());
             if let Value::Object(protocol) = protocol {
-                protocol.insert(PRESET.to_owned(), preset.into());
+                protocol.insert("preset".to_owned(), preset.into());
             }
         }
         let read = SettingsFile::deserialize(Value::Object(settings));
@@ -209,13 +205,18 @@ impl<'de> Visitor<'de> for ReadUnique {
     }
 }
 
+/// Reads one value, so that errors start with its name.
+fn read_entry<T: DeserializeOwned>(name: &str, value: Value) -> Result<Option<T>, String> {
+    let read: Result<BTreeMap<String, T>, _> = read_table("", json!({ name: value }));
+    Ok(read.map_err(|error| error.to_string())?.into_values().next())
+}
+
 /// Reads the table `transport`. Its `tls` may lack files, which flags then add.
 fn transport(mut table: Value, agent: &Value) -> Result<TransportConfig, String> {
     let tls = table.as_object_mut().and_then(|table| table.remove("tls")).unwrap_or_default();
     let mut config =
         TransportConfig::deserialize(table).map_err(|error| format!("`transport`: {error}"))?;
-    let tls = Option::deserialize(tls).map_err(with_place);
-    config.tls = tls.map_err(|error| format!("`transport.tls`: {error}"))?;
+    config.tls = read_entry::<Option<_>>("transport.tls", tls)?.flatten();
 
     // No flag switches these two off, but `agent` can.
     let is_off = |(flag, field): (&str, &str)| agent[flag] == false || agent[field] == false;
@@ -236,17 +237,14 @@ fn flags(agent: &Value, known: &[&str]) -> Result<FileFlags, String> {
         };
     };
     let mut flags = FileFlags::default();
-    let mut errors = SettingErrors::default();
     for (name, value) in entries {
         if name == "name" {
-            errors.rule("agent.", name, "belongs at the top of the file, not in `agent`");
-            continue;
+            return Err("`agent.name` belongs at the top of the file, not in `agent`".to_owned());
         }
         let renamed = FIELD_NAMES.iter().find(|(_, field)| field == name);
         let flag = renamed.map_or(name.as_str(), |(flag, _)| flag);
         if !known.contains(&flag) {
-            errors.unknown("agent.", name, known);
-            continue;
+            return Err(format!("`agent.{name}`: unknown field; --help lists the flags"));
         }
 
         let flag = format!("--{}", flag.replace('_', "-"));
@@ -261,10 +259,9 @@ fn flags(agent: &Value, known: &[&str]) -> Result<FileFlags, String> {
                 Value::Bool(false) => {}
                 Value::String(text) => flags.push(&entry, format!("{flag}={text}")),
                 Value::Number(number) => flags.push(&entry, format!("{flag}={number}")),
-                _ => errors.rule("agent.", name, "is not a string, a number or a boolean"),
+                _ => return Err(format!("{entry} is not a string, a number or a boolean")),
             }
         }
     }
-    errors.into_result::<serde_json::Error>().map_err(|error| error.to_string())?;
     Ok(flags)
 }

@@ -114,8 +114,9 @@ fn without_leading_dash(word: OsString) -> OsString {
 /// The word may be a part of a key, so the error does not repeat it.
 fn unknown_command(word: &str) -> Refusal {
     let subcommands = help::subcommands();
-    let names: Vec<&str> = subcommands.iter().map(clap::Command::get_name).collect();
-    Refusal::bad(match memberlist::protocol::config_serde::nearest(word, &names) {
+    let likeness = |name: &str| strsim::jaro_winkler(&word.to_lowercase(), name);
+    let alike = subcommands.iter().map(clap::Command::get_name).filter(|it| likeness(it) >= 0.8);
+    Refusal::bad(match alike.max_by(|a, b| likeness(a).total_cmp(&likeness(b))) {
         _ if word == "agent" => {
             "unknown command; `serf agent` is `memberlist-agent serf`".to_owned()
         }

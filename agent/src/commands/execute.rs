@@ -1,7 +1,6 @@
 //! Executes a command on the running node, and reports the answer.
 
 use memberlist::Member;
-use memberlist::protocol::config_serde::PRESET;
 use serde_json::Value;
 use tokio::time::timeout;
 use tracing_subscriber::EnvFilter;
@@ -194,10 +193,10 @@ fn changed(
         Ok(_) => return Err("the settings are not a table".to_owned()),
         Err(error) => return Err(error.to_string()),
     };
-    if field == PRESET {
+    if field == "preset" {
         let names: Vec<&str> = fields.keys().map(String::as_str).collect();
         return Err(format!(
-            "`{PRESET}` works only in a settings file; a running node can change those of the following fields that \
+            "`preset` works only in a settings file; a running node can change those of the following fields that \
              need no restart: {}",
             names.join(", ")
         ));

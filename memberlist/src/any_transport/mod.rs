@@ -17,6 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use self::bind::BindError;
 pub use self::config::{TlsPaths, TransportConfig, TransportKind};
+#[cfg(feature = "serde")]
+pub(crate) use self::tuning::TransportTable;
 pub use self::tuning::TransportTuning;
 #[cfg(all(feature = "_quic", not(feature = "_tcp")))]
 use crate::quic as tls;

@@ -36,26 +36,32 @@ macro_rules! tuning {
             }
         }
 
+        /// A file's `transport` table.
+        #[cfg(feature = "serde")]
+        #[derive(serde::Deserialize, Default, Debug)]
+        #[serde(default, deny_unknown_fields, expecting = "a table of settings")]
+        pub(crate) struct TransportTable {
+            pub(super) kind: TransportKind,
+            pub(super) bind_addr: Option<super::file::BindAddr>,
+            pub(super) advertise_addr: Option<super::file::AdvertiseAddr>,
+            pub(super) shows_crashes: bool,
+            pub(super) tls: Option<super::TlsPaths>,
+            $(
+                $(#[cfg($feature)])?
+                #[serde(deserialize_with = "super::file::read")]
+                $field: Option<$type>,
+            )*
+        }
+
+        #[cfg(feature = "serde")]
+        impl TransportTable {
+            pub(super) fn take_tuning(&mut self) -> TransportTuning {
+                TransportTuning { $($(#[cfg($feature)])? $field: self.$field.take(),)* }
+            }
+        }
+
         #[cfg(feature = "serde")]
         impl TransportTuning {
-            pub(super) const NAMES: &[&str] = &[$($(#[cfg($feature)])? stringify!($field),)*];
-
-            /// Returns `false` if there is no such field.
-            pub(super) fn read_field<'de, M: serde::de::MapAccess<'de>>(
-                &mut self,
-                name: &str,
-                map: &mut M,
-            ) -> Result<bool, M::Error> {
-                match name {
-                    $(
-                        $(#[cfg($feature)])?
-                        stringify!($field) => self.$field = Some(super::file::read(map)?),
-                    )*
-                    _ => return Ok(false),
-                }
-                Ok(true)
-            }
-
             pub(super) fn write_fields<M: serde::ser::SerializeMap>(
                 &self,
                 map: &mut M,

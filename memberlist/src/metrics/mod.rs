@@ -40,19 +40,28 @@ pub(crate) use series::{Meter, Open, Stamp};
 
 /// The recorder, labels and update interval of a node's metrics.
 #[derive(Clone)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
 #[non_exhaustive]
 pub struct Metrics {
     /// Labels added to every metric, such as the node and cluster names. Default: none.
     ///
     /// Nodes that share a recorder need distinct labels. A label that collides with one of a
     /// metric's own gets a prefix, so `role` becomes `node_role`.
+    #[cfg_attr(feature = "serde", serde(with = "crate::config::serde::fields::pairs"))]
     pub labels: Vec<(String, String)>,
     /// A `metrics` 0.24 recorder for this node only. Default: the global recorder at node startup.
+    #[cfg_attr(feature = "serde", serde(skip))]
     pub recorder: Option<Arc<dyn Recorder + Send + Sync>>,
     /// The minimum interval between counter and gauge updates. Default: 5 s.
     ///
     /// Zero updates them after every event. An update takes a few microseconds.
+    #[cfg_attr(feature = "serde", serde(with = "crate::config::serde::fields::duration"))]
     pub interval: Duration,
+    #[cfg_attr(feature = "serde", serde(skip))]
     scope: Option<Scope>,
 }
 

@@ -127,16 +127,16 @@ fn an_edit_of_a_printed_file_that_has_no_effect_causes_a_warning() {
 }
 
 #[test]
-fn a_setting_at_the_end_of_a_file_gets_its_place() {
+fn a_setting_in_the_wrong_table_is_rejected() {
     let dir = TempDir::new("appended");
     for table in ["", "[transport.tls]", "[protocol]", "[metrics]", "[agent]"] {
         let error = complaints(&dir, &format!("{SETTINGS}{table}\nseeds = ['a']"));
-        assert!(error.contains("seeds`, which belongs at the top"), "{table}: {error}");
+        assert!(error.contains("seeds`: unknown field"), "{table}: {error}");
     }
 }
 
 #[test]
-fn a_hint_keeps_the_expected_names() {
+fn an_error_lists_the_expected_names() {
     let dir = TempDir::new("misspelled");
     let error = complaints(&dir, &format!("{SETTINGS}[transport.tls]\nkeys = 'a.key'"));
     assert!(error.contains("`key`"), "{error}");

@@ -119,46 +119,34 @@ fn commands_do_not_wait_for_seeds_in_the_file() {
 }
 
 #[test]
-fn all_errors_of_a_file_are_reported_with_suggestions() {
+fn an_error_in_a_file_names_the_file_and_the_setting() {
     let dir = TempDir::new("errors");
     let file = dir.file("a.toml");
     let cases = [
-        (
-            "nam = \"x\"\nevent_capacity = 0\n[protocol]\nprobe_intervall = \"2s\"\nretransmit_mult = 0\n",
-            &[
-                "`nam`, did you mean `name`?",
-                "`event_capacity` must be at least 1",
-                "`protocol.probe_intervall`, did you mean `protocol.probe_interval`?",
-                "`protocol.retransmit_mult` must be between",
-            ][..],
-        ),
-        ("[protocol]\nprobe_interval = 5\n", &["`protocol.probe_interval`", "200ms"]),
-        ("[agent]\nconfig = \"b.toml\"\n", &["unknown setting `agent.config`"]),
-        ("[agent]\nhelp = true\n", &["unknown setting `agent.help`"]),
-        (
-            "lable = \"x\"\n[protocol]\ngossip_nodes = \"3\"\n[agent]\nbindd = \"x\"\nname = \"b\"\n",
-            &[
-                "`agent.bindd`, did you mean `agent.bind`?",
-                "`agent.name` belongs at the top",
-                "did you mean `label`?",
-                "`protocol.gossip_nodes`: invalid type",
-            ],
-        ),
-        ("[agent]\nbind = { x = 1 }\n", &["`agent.bind`"]),
-        ("name = \n", &["a.toml"]),
+        ("nam = \"x\"\n", "`nam`: unknown field"),
+        ("event_capacity = 0\n", "`event_capacity` must be at least 1"),
+        ("[protocol]\nprobe_intervall = \"2s\"\n", "`protocol.probe_intervall`: unknown field"),
+        ("[protocol]\nretransmit_mult = 0\n", "`protocol.retransmit_mult` must be between"),
+        ("[protocol]\nprobe_interval = 5\n", "`protocol.probe_interval`: expected a duration"),
+        ("[protocol]\ngossip_nodes = \"3\"\n", "`protocol.gossip_nodes`: invalid type"),
+        ("[encryption]\naccept_v0 = 1\n", "`encryption.accept_v0`: invalid type"),
+        ("[transport.tls]\nkeys = \"a\"\n", "`transport.tls.keys`: unknown field"),
+        ("[agent]\nconfig = \"b.toml\"\n", "`agent.config`: unknown field"),
+        ("[agent]\nhelp = true\n", "`agent.help`: unknown field"),
+        ("[agent]\nname = \"b\"\n", "`agent.name` belongs at the top"),
+        ("[agent]\nbind = { x = 1 }\n", "`agent.bind`"),
+        ("name = \n", "line 1"),
     ];
     for (settings, expected) in cases {
         fs::write(&file, settings).unwrap();
         let output = run_to_end(&["--name", "q", "--bind", "127.0.0.1:0", "--config", &file]);
         assert_eq!(output.status.code(), Some(2), "{settings}");
         let error = text(&output.stderr);
-        for part in expected {
-            assert!(error.contains(part), "{part}: {error}");
-        }
+        assert!(error.contains("a.toml") && error.contains(expected), "{expected}: {error}");
     }
     fs::write(&file, "lable = \"x\"\n").unwrap();
     let unbound = text(&run_to_end(&["--config", &file]).stderr);
-    for part in ["--name is missing", "--bind is missing", "did you mean `label`?"] {
+    for part in ["--name is missing", "--bind is missing", "`lable`: unknown field"] {
         assert!(unbound.contains(part), "{part}: {unbound}");
     }
     let missing = run_to_end(&["--name", "q", "--config", &dir.file("none.toml")]);
@@ -178,7 +166,7 @@ fn settings_change_at_run_time_and_invalid_changes_have_no_effect() {
         ("set wire_format mixed", "need a restart: wire_format"),
         ("set probe_interval 5", "`probe_interval`"),
         ("set probe_timeout 1h", "`probe_timeout` must be less than probe_interval"),
-        ("set gosip_nodes 5", "did you mean `gossip_nodes`?"),
+        ("set gosip_nodes 5", "`gosip_nodes`: unknown field"),
         ("set gossip_nodes", "VALUE"),
         ("set log =!=", "log"),
         ("set preset wan", "need no restart: application_versions, awareness_max_multiplier"),
@@ -238,7 +226,7 @@ fn the_transport_table_of_the_library_sets_the_flags() {
     fs::write(&file, format!("{settings}bind_names = false\n")).unwrap();
     assert!(!printed_twice(&file)[0].contains("bind_name"));
     let error = refusal(&file, "name = \"a\"\n[transport]\nport = 1\n");
-    assert!(error.contains("`transport`: unknown setting `port`"), "{error}");
+    assert!(error.contains("`transport`: `port`: unknown field"), "{error}");
 }
 
 #[test]

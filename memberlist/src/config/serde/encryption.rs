@@ -3,214 +3,50 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use memberlist_protocol::config_serde::DurationString;
 use memberlist_security::{KeyError, SecretKey};
-use serde::de::value::{self, StrDeserializer};
-use serde::de::{IgnoredAny, SeqAccess};
 
 use super::encryption_table::EncryptionTable;
 use super::*;
 use crate::config::Encryption;
 
-const FIELDS: &[&str] = &[
-    "keys",
-    "keyring_file",
-    "join_keys",
-    "join_key_file",
-    "encrypt_outgoing",
-    "verify_incoming",
-    "accept_v0",
-    "rotate_every",
-    "grace_period",
-];
-
-struct ReadEncryption;
-
-impl<'de> Visitor<'de> for ReadEncryption {
-    type Value = EncryptionTable;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a table with `keys` or a `keyring_file`")
+/// Reads a list of keys, or a single one.
+pub(super) fn keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SecretKey>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a list of keys in base64")]
+    enum Keys {
+        One(String),
+        Many(Vec<String>),
     }
 
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<EncryptionTable, M::Error> {
-        let mut written = EncryptionTable::default();
-        let mut errors = SettingErrors::default();
-        read_map(&mut map, "encryption.", FIELDS, &mut errors, |name, map, errors| {
-            let taken = match name {
-                _ if is_key(name) => {
-                    map.next_value::<IgnoredAny>()?;
-                    errors.rule(
-                        "encryption.",
-                        "(a key)",
-                        "is not the name of a setting; put keys into `keys`",
-                    );
-                    return Ok(true);
-                }
-                "keys" => entry(map)?.keys().map(|keys| written.keys = keys),
-                "keyring_file" => entry(map)?.path().map(|path| written.keyring_file = path),
-                "join_keys" => entry(map)?.keys().map(|keys| written.join_keys = keys),
-                "join_key_file" => entry(map)?.path().map(|path| written.join_key_file = path),
-                "encrypt_outgoing" => entry(map)?.switch().map(|on| written.encrypt_outgoing = on),
-                "verify_incoming" => entry(map)?.switch().map(|on| written.verify_incoming = on),
-                "accept_v0" => entry(map)?.switch().map(|on| written.accept_v0 = on),
-                "rotate_every" => entry(map)?.duration().map(|time| written.rotate_every = time),
-                "grace_period" => entry(map)?.duration().map(|time| written.grace_period = time),
-                _ => return Ok(false),
-            };
-            if let Err(rule) = taken {
-                errors.rule("encryption.", name, rule);
-            }
-            Ok(true)
-        })?;
-        errors.into_result().map(|()| written)
-    }
-
-    fn visit_str<E: Error>(self, _: &str) -> Result<EncryptionTable, E> {
-        Err(E::custom("`encryption` must be a table with `keys` or a `keyring_file`, not a string"))
-    }
+    let texts = match Keys::deserialize(deserializer)? {
+        Keys::One(text) => vec![text],
+        Keys::Many(texts) => texts,
+    };
+    texts.iter().map(|text| text.parse()).collect::<Result<_, _>>().map_err(|error| match error {
+        KeyError::LooksLikeHex => Error::custom("expected keys in base64, not in hexadecimal"),
+        _ => Error::custom("expected keys in base64"),
+    })
 }
 
-/// Accepts a value of any type. serde's own type errors quote the value, which would leak a key
-/// that was pasted into the wrong setting.
-enum Entry {
-    Nothing,
-    Text(String),
-    Switch(bool),
-    List(Vec<Entry>),
-    Other,
+pub(super) fn path<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<PathBuf>, D::Error> {
+    let path = Option::<PathBuf>::deserialize(deserializer)?;
+    if path.as_deref().is_some_and(EncryptionTable::is_pasted_key) {
+        return Err(Error::custom("expected the path of a file, not a key; put keys into `keys`"));
+    }
+    Ok(path)
 }
 
-impl Entry {
-    /// Accepts a list of keys, or a single one.
-    fn keys(self) -> Result<Vec<SecretKey>, &'static str> {
-        let entries = match self {
-            Self::List(entries) => entries,
-            text @ Self::Text(_) => vec![text],
-            _ => return Err("must be a list of keys in base64"),
-        };
-        let key = |entry| match entry {
-            Self::Text(text) => text.parse::<SecretKey>().map_err(|error| match error {
-                KeyError::LooksLikeHex => "must be keys in base64, but one looks like hexadecimal",
-                _ => "must be keys in base64",
-            }),
-            _ => Err("must be keys in base64, each as a string"),
-        };
-        entries.into_iter().map(key).collect()
-    }
-
-    fn path(self) -> Result<Option<PathBuf>, &'static str> {
-        match self {
-            Self::Nothing => Ok(None),
-            Self::Text(text) if EncryptionTable::is_pasted_key(text.as_ref()) => {
-                Err("must be the path of a file, not a key; put keys into `keys`")
-            }
-            Self::Text(text) => Ok(Some(text.into())),
-            _ => Err("must be the path of a file"),
-        }
-    }
-
-    fn duration(self) -> Result<Option<Duration>, &'static str> {
-        let rule = "must be a duration with its unit, such as \"12h\" or \"30d\"";
-        match self {
-            Self::Nothing => Ok(None),
-            Self::Text(text) => {
-                DurationString::deserialize(StrDeserializer::<value::Error>::new(&text))
-                    .map(|duration| Some(duration.0))
-                    .map_err(|_| rule)
-            }
-            _ => Err(rule),
-        }
-    }
-
-    fn switch(self) -> Result<Option<bool>, &'static str> {
-        match self {
-            Self::Nothing => Ok(None),
-            Self::Switch(on) => Ok(Some(on)),
-            _ => Err("must be true or false"),
-        }
-    }
-}
-
-fn entry<'de, M: MapAccess<'de>>(map: &mut M) -> Result<Entry, M::Error> {
-    map.next_value()
-}
-
-fn is_key(text: &str) -> bool {
-    SecretKey::from_base64(text).is_ok()
-}
-
-struct ReadEntry;
-
-impl<'de> Visitor<'de> for ReadEntry {
-    type Value = Entry;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a string, a list or a boolean")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Entry, E> {
-        Ok(Entry::Text(text.to_owned()))
-    }
-
-    fn visit_bool<E: Error>(self, on: bool) -> Result<Entry, E> {
-        Ok(Entry::Switch(on))
-    }
-
-    fn visit_i64<E: Error>(self, _: i64) -> Result<Entry, E> {
-        Ok(Entry::Other)
-    }
-
-    fn visit_u64<E: Error>(self, _: u64) -> Result<Entry, E> {
-        Ok(Entry::Other)
-    }
-
-    fn visit_f64<E: Error>(self, _: f64) -> Result<Entry, E> {
-        Ok(Entry::Other)
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<Entry, E> {
-        Ok(Entry::Nothing)
-    }
-
-    fn visit_none<E: Error>(self) -> Result<Entry, E> {
-        Ok(Entry::Nothing)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Entry, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-
-    fn visit_seq<S: SeqAccess<'de>>(self, mut list: S) -> Result<Entry, S::Error> {
-        let mut entries = Vec::new();
-        while let Some(entry) = list.next_element()? {
-            entries.push(entry);
-        }
-        Ok(Entry::List(entries))
-    }
-
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Entry, M::Error> {
-        while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-        Ok(Entry::Other)
-    }
-}
-
-impl<'de> Deserialize<'de> for Entry {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(ReadEntry)
-    }
+pub(super) fn time<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Duration>, D::Error> {
+    Ok(Option::<DurationString>::deserialize(deserializer)?.map(Into::into))
 }
 
 impl<'de> Deserialize<'de> for Encryption {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        EncryptionTable::deserialize(deserializer)?.load().map_err(D::Error::custom)
-    }
-}
-
-impl<'de> Deserialize<'de> for EncryptionTable {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // With `deserialize_map`, serde would reject a string itself and quote it in the error.
-        deserializer.deserialize_any(ReadEncryption)
+        read_table::<EncryptionTable, D>("", deserializer)?.load().map_err(Error::custom)
     }
 }
 
@@ -254,18 +90,16 @@ mod tests {
     #[test]
     fn errors_never_contain_a_key() {
         for (encryption, says) in [
-            (r#""KEY""#, "`encryption` must be a table"),
-            (r#"{"keys": {"a": "KEY"}}"#, "`encryption.keys` must be a list"),
-            (r#"{"keys": ["KEY", ["KEY"]]}"#, "`encryption.keys` must be keys"),
-            (r#"{"keys": ["KEY", 7]}"#, "`encryption.keys` must be keys"),
-            (r#"{"keys": ["KEY", "xKEY"]}"#, "`encryption.keys` must be keys"),
-            (r#"{"keys": "KEYx"}"#, "`encryption.keys` must be keys"),
-            (r#"{"keyring_file": "KEY"}"#, "`encryption.keyring_file` must be the path"),
-            (r#"{"keys": ["KEY"], "accept_v0": "KEY"}"#, "`encryption.accept_v0` must be true"),
-            (
-                r#"{"keys": ["KEY"], "rotate_every": "KEY"}"#,
-                "`encryption.rotate_every` must be a duration",
-            ),
+            (r#""KEY""#, "`encryption`: invalid type"),
+            (r#"{"keys": {"a": "KEY"}}"#, "`encryption.keys`: expected a list"),
+            (r#"{"keys": ["KEY", ["KEY"]]}"#, "`encryption.keys`: expected a list"),
+            (r#"{"keys": ["KEY", 7]}"#, "`encryption.keys`: expected a list"),
+            (r#"{"keys": ["KEY", "xKEY"]}"#, "`encryption.keys`: expected keys"),
+            (r#"{"keys": "KEYx"}"#, "`encryption.keys`: expected keys"),
+            (r#"{"keyring_file": "KEY"}"#, "`encryption.keyring_file`: expected the path"),
+            (r#"{"accept_v0": "xKEY"}"#, "`encryption.accept_v0`: invalid type"),
+            (r#"{"rotate_every": "KEY"}"#, "`encryption.rotate_every`: expected a duration"),
+            (r#"{"keys": "KEY"}, "default_port": "KEY""#, "`default_port`: invalid type"),
             (
                 r#"{"keys": ["KEY"], "rotate_every": "1d"}"#,
                 "`encryption.rotate_every` needs a `keyring_file`",
@@ -289,18 +123,6 @@ mod tests {
         let table = serde_json::json!({"keys": KEY, "keyring_file": path, "rotate_every": "9s"});
         assert!(read(&table.to_string()).unwrap_err().contains("at least 10 s"));
         assert!(!path.exists());
-    }
-
-    #[test]
-    fn each_setting_in_a_wrong_table_gets_its_place() {
-        for name in FIELDS {
-            let error = Config::deserialize(serde_json::json!({*name: 1})).unwrap_err();
-            assert!(error.to_string().contains("belongs in the table `encryption`"), "{error}");
-        }
-        for name in Config::FIELDS.iter().chain(&["name", "meta"]) {
-            let error = read(&format!(r#"{{"{name}": 1}}"#)).unwrap_err();
-            assert!(error.contains("belongs at the top of the file"), "{error}");
-        }
     }
 
     #[test]

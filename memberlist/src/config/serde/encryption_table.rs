@@ -12,18 +12,25 @@ use memberlist_security::{Keyring, KeyringError, KeyringFileError, SecretKey};
 use crate::config::Encryption;
 
 /// The table's raw entries. See [`Encryption`] for their meaning.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table with `keys` or a `keyring_file`")]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "`Encryption` describes the fields")]
 pub struct EncryptionTable {
+    #[serde(deserialize_with = "super::encryption::keys")]
     pub keys: Vec<SecretKey>,
+    #[serde(deserialize_with = "super::encryption::path")]
     pub keyring_file: Option<PathBuf>,
+    #[serde(deserialize_with = "super::encryption::keys")]
     pub join_keys: Vec<SecretKey>,
+    #[serde(deserialize_with = "super::encryption::path")]
     pub join_key_file: Option<PathBuf>,
     pub encrypt_outgoing: Option<bool>,
     pub verify_incoming: Option<bool>,
     pub accept_v0: Option<bool>,
+    #[serde(deserialize_with = "super::encryption::time")]
     pub rotate_every: Option<Duration>,
+    #[serde(deserialize_with = "super::encryption::time")]
     pub grace_period: Option<Duration>,
 }
 

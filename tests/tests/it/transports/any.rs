@@ -76,17 +76,14 @@ async fn wrong_settings_are_errors() {
 
 #[tokio::test]
 async fn wrong_limits_are_errors() {
-    let error = from_value::<TransportConfig>(json!({
-        "max_conections": 1,
-        "allowed": ["10.0.0.0/33"],
-        "congestion_control": "reno",
-        "stream_timeout": "never",
-    }));
-    let error = error.unwrap_err().to_string();
-    for part in
-        ["did you mean `max_connections`?", "\"10.0.0.0/33\" is not", "\"bbr\"", "or \"off\""]
-    {
-        assert!(error.contains(part), "{part}: {error}");
+    for (settings, expected) in [
+        (json!({ "max_conections": 1 }), "`max_conections`: unknown field"),
+        (json!({ "allowed": ["10.0.0.0/33"] }), "`allowed`: \"10.0.0.0/33\" is not"),
+        (json!({ "congestion_control": "reno" }), "\"bbr\""),
+        (json!({ "stream_timeout": "never" }), "or \"off\""),
+    ] {
+        let error = from_value::<TransportConfig>(settings).unwrap_err().to_string();
+        assert!(error.contains(expected), "{expected}: {error}");
     }
 
     let unbound = |settings| AnyTransport::bind(&from_value(settings).unwrap()).unwrap_err();
@@ -144,23 +141,16 @@ fn a_program_with_own_settings_gets_errors_for_misspelt_fields() {
     let settings: Settings = from_value(json!({ "name": "a", "workers": 4 })).unwrap();
     assert_eq!((settings.workers, settings.cluster.config.name.as_str()), (4, "a"));
 
-    let file = json!({
-        "name": "a",
-        "workers": 4,
-        "lable": "blue",
-        "tls": { "dir": "certs" },
-        "transport": { "knid": "tcp" },
-        "agent": { "keyring": "keys.json", "tls_dir": "certs", "label": "blue" },
-    });
-    let error = from_value::<Settings>(file).unwrap_err().to_string();
-    for part in [
-        "`label`?",
-        "unknown setting `tls`",
-        "`kind`?",
-        "`agent.keyring`",
-        "`agent.tls_dir`",
-        "`agent.label`",
+    for (name, value, expected) in [
+        ("lable", json!("blue"), "`lable`: unknown field"),
+        ("tls", json!({ "dir": "certs" }), "`tls`: unknown field"),
+        ("transport", json!({ "knid": "tcp" }), "`transport.knid`: unknown field"),
+        ("agent", json!({ "keyring": "keys.json" }), "`agent.keyring`"),
+        ("agent", json!({ "tls_dir": "certs" }), "`agent.tls_dir`"),
+        ("agent", json!({ "label": "blue" }), "`agent.label`"),
     ] {
-        assert!(error.contains(part), "{part}: {error}");
+        let file = json!({ "name": "a", "workers": 4, name: value });
+        let error = from_value::<Settings>(file).unwrap_err().to_string();
+        assert!(error.contains(expected), "{expected}: {error}");
     }
 }
