@@ -6,7 +6,6 @@
 use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
-use memberlist_protocol::sorted::sort_by;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
@@ -66,7 +65,7 @@ impl Resolver {
                 *addr = memberlist_protocol::canonical(*addr);
             }
             // Sort in descending order, so that `dedup` keeps each address's highest weight.
-            sort_by(&mut found, |a, b| b.cmp(a));
+            found.sort_by(|a, b| b.cmp(a));
             found.dedup_by_key(|(addr, _)| *addr);
             if found.is_empty() {
                 Err("the name has no addresses".to_owned())
@@ -102,7 +101,7 @@ fn shuffled(found: Vec<Weighted>, rng: &mut StdRng) -> Vec<SocketAddr> {
         let uniform: f64 = rng.random();
         drawn.push((-(1.0 - uniform).ln() / weight, addr));
     }
-    sort_by(&mut drawn, |(a, _), (b, _)| a.total_cmp(b));
+    drawn.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     drawn.truncate(MAX_ADDRESSES);
     drawn.into_iter().map(|(_, addr)| addr).collect()
 }

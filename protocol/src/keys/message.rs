@@ -7,9 +7,10 @@
 //! 3. The request echoes the challenge and identifies its recipient.
 //! 4. The response echoes the greeting.
 
+use std::collections::BTreeSet;
+
 use super::{HeldKey, KeyId, MAX_KEYS};
 use crate::node::NodeId;
-use crate::sorted::SortedSet;
 pub use crate::wire::topics::KEYS as TOPIC;
 
 /// Response status: the request succeeded, and the body lists the member's keys.
@@ -277,7 +278,7 @@ pub(super) fn read_keys(body: &[u8]) -> Option<Vec<HeldKey>> {
     // Every keyring has exactly one primary key. Without this check, a member could appear to
     // encrypt with none of its keys.
     let primaries = keys.iter().filter(|key| key.primary).count();
-    let different: SortedSet<_> = keys.iter().map(|key| key.id).collect();
+    let different: BTreeSet<_> = keys.iter().map(|key| key.id).collect();
     let is_valid = primaries == 1 && keys.len() <= MAX_KEYS && different.len() == keys.len();
     is_valid.then_some(keys)
 }

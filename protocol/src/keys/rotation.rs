@@ -19,12 +19,11 @@
 //! - If `r` was after `a`, the first member had retired Y at `r`. Either it did not encrypt with Y
 //!   any more, or it rejected the activation, since retiring had changed the revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::KeyRequest;
 use super::{HeldKey, KeyId};
 use crate::node::NodeId;
-use crate::sorted::{SortedMap, SortedSet, collect_btree};
 
 /// The keys that each member has reported.
 pub type KeyTable = BTreeMap<NodeId, Vec<HeldKey>>;
@@ -62,14 +61,14 @@ pub struct Rotation<K> {
     key: K,
     id: KeyId,
     /// The keys that existed when we started. Any that appear later belong to another rotation.
-    old: Option<SortedSet<KeyId>>,
+    old: Option<BTreeSet<KeyId>>,
     /// Each key's revision in the latest listing.
-    seen: SortedMap<Place, u64>,
+    seen: BTreeMap<Place, u64>,
     /// Keys that were retired before this rotation began.
-    found_retired: Option<SortedMap<Place, u64>>,
-    installed: SortedSet<NodeId>,
-    activated: SortedSet<NodeId>,
-    retired: SortedSet<Place>,
+    found_retired: Option<BTreeMap<Place, u64>>,
+    installed: BTreeSet<NodeId>,
+    activated: BTreeSet<NodeId>,
+    retired: BTreeSet<Place>,
     /// Whether we have waited for in-flight messages under old keys to arrive.
     paused: bool,
 }
@@ -81,11 +80,11 @@ impl<K: Clone> Rotation<K> {
             id,
             key,
             old: None,
-            seen: SortedMap::new(),
+            seen: BTreeMap::new(),
             found_retired: None,
-            installed: SortedSet::new(),
-            activated: SortedSet::new(),
-            retired: SortedSet::new(),
+            installed: BTreeSet::new(),
+            activated: BTreeSet::new(),
+            retired: BTreeSet::new(),
             paused: false,
         }
     }
@@ -106,14 +105,14 @@ impl<K: Clone> Rotation<K> {
     pub fn next(&mut self, table: &KeyTable) -> Result<Step<K>, Unsettled> {
         let before = std::mem::replace(&mut self.seen, places(table, |_| true));
         let all = table.values().flatten().map(|held| held.id);
-        let others: SortedSet<_> = all.filter(|key| *key != self.id).collect();
+        let others: BTreeSet<_> = all.filter(|key| *key != self.id).collect();
         if self.old.is_none() {
             if !self.others_are_done(table)? {
                 return Ok(Step::Pause(2));
             }
             self.old = Some(others.clone());
         }
-        let old: SortedSet<_> = self.old.iter().flatten().copied().collect();
+        let old: BTreeSet<_> = self.old.iter().flatten().copied().collect();
         // Until our key is in use, yield to any other rotation.
         if self.activated.is_empty() && !others.is_subset(&old) {
             return Err(Unsettled);
@@ -166,12 +165,12 @@ impl<K: Clone> Rotation<K> {
     fn introduce_key(
         &mut self,
         table: &KeyTable,
-        before: &SortedMap<Place, u64>,
+        before: &BTreeMap<Place, u64>,
     ) -> Result<Option<Step<K>>, Unsettled> {
         let missing = members_where(table, |keys| !may_activate(keys, &self.id));
         if !missing.is_empty() {
             let install = |id: &NodeId| (id.clone(), KeyRequest::Install(self.key.clone()));
-            let requests = collect_btree(missing.iter().map(install));
+            let requests = BTreeMap::from_iter(missing.iter().map(install));
             return record_requests(&mut self.installed, missing)
                 .map(|()| Some(Step::Ask(requests)));
         }
@@ -193,14 +192,14 @@ impl<K: Clone> Rotation<K> {
             return Ok(None);
         }
         let requests =
-            collect_btree(holders.iter().map(|id| (id.clone(), KeyRequest::Retire(key))));
+            BTreeMap::from_iter(holders.iter().map(|id| (id.clone(), KeyRequest::Retire(key))));
         let places = holders.into_iter().map(|id| (id, key)).collect();
         record_requests(&mut self.retired, places).map(|()| Some(Step::Ask(requests)))
     }
 
     /// Returns whether the last two listings agree on who holds `key`, and at which revisions.
-    fn is_unchanged(&self, key: &KeyId, table: &KeyTable, before: &SortedMap<Place, u64>) -> bool {
-        let listed: SortedSet<&NodeId> = before.keys().map(|(member, _)| member).collect();
+    fn is_unchanged(&self, key: &KeyId, table: &KeyTable, before: &BTreeMap<Place, u64>) -> bool {
+        let listed: BTreeSet<&NodeId> = before.keys().map(|(member, _)| member).collect();
         let same = |id: &NodeId| {
             let place = (id.clone(), *key);
             // A member missing from the previous listing may or may not have had the key.
@@ -211,18 +210,18 @@ impl<K: Clone> Rotation<K> {
 }
 
 /// Returns each member's keys and revisions, filtered by their `retired` flag.
-fn places(table: &KeyTable, wanted: impl Fn(bool) -> bool) -> SortedMap<Place, u64> {
-    let mut places = Vec::new();
+fn places(table: &KeyTable, wanted: impl Fn(bool) -> bool) -> BTreeMap<Place, u64> {
+    let mut places = BTreeMap::new();
     for (member, keys) in table {
         let held = keys.iter().filter(|held| wanted(held.retired));
         places.extend(held.map(|held| ((member.clone(), held.id), held.revision)));
     }
-    places.into()
+    places
 }
 
 /// Records the requests that we are about to send. Fails if one is a repeat, since another rotation
 /// must have undone it.
-fn record_requests<T: Ord>(asked: &mut SortedSet<T>, now: SortedSet<T>) -> Result<(), Unsettled> {
+fn record_requests<T: Ord>(asked: &mut BTreeSet<T>, now: BTreeSet<T>) -> Result<(), Unsettled> {
     if !asked.is_disjoint(&now) {
         return Err(Unsettled);
     }
@@ -230,7 +229,7 @@ fn record_requests<T: Ord>(asked: &mut SortedSet<T>, now: SortedSet<T>) -> Resul
     Ok(())
 }
 
-fn members_where(table: &KeyTable, wanted: impl Fn(&[HeldKey]) -> bool) -> SortedSet<NodeId> {
+fn members_where(table: &KeyTable, wanted: impl Fn(&[HeldKey]) -> bool) -> BTreeSet<NodeId> {
     let wanted = table.iter().filter(|(_, keys)| wanted(keys));
     wanted.map(|(member, _)| member.clone()).collect()
 }
@@ -266,5 +265,5 @@ fn with_revisions<K>(
         |keys: &[HeldKey]| keys.iter().find(|held| held.id == *key).map_or(0, |held| held.revision);
     let requests =
         table.iter().map(|(member, keys)| (member.clone(), request(*key, Some(revision(keys)))));
-    collect_btree(requests)
+    BTreeMap::from_iter(requests)
 }

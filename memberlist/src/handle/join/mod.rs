@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use memberlist_protocol::sorted::sort_by_key;
 use memberlist_protocol::{Member, NodeId, Peer};
 use memberlist_transport::lock;
 use tokio::sync::oneshot;
@@ -100,7 +99,7 @@ impl Inner {
                 results.push((at, result?));
             }
             // Return the results in the caller's order.
-            sort_by_key(&mut results, |(at, _)| *at);
+            results.sort_by_key(|(at, _)| *at);
             let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
 
             // Report a rejection in `health`, unless another seed admitted us.
@@ -153,7 +152,7 @@ impl Inner {
         }
 
         // Contacts finish in random order, so sort them for a stable result.
-        sort_by_key(&mut attempts, |attempt| attempt.addr);
+        attempts.sort_by_key(|attempt| attempt.addr);
         // A failed lookup only matters if no other group resolved.
         let error = if attempts.is_empty() { error } else { None };
         Ok(SeedResult { seed, attempts, error })

@@ -5,9 +5,10 @@
 //! members. Later joiners follow its steps, and delay a removal only while they encrypt with an old
 //! key.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use memberlist_protocol::NodeId;
 use memberlist_protocol::keys::{HeldKey, KeyId, KeyTable};
-use memberlist_protocol::sorted::{SortedSet, collect_btree};
 use memberlist_security::SecretKey;
 
 use super::ask::Requests;
@@ -16,16 +17,16 @@ use crate::keys::KeyRequest;
 pub(super) struct Joiners {
     new: SecretKey,
     /// The members that the rotation sees. `keys` holds the keys that it started with.
-    members: SortedSet<NodeId>,
-    keys: SortedSet<KeyId>,
+    members: BTreeSet<NodeId>,
+    keys: BTreeSet<KeyId>,
     /// The joiners' keys, as last listed.
     table: KeyTable,
 }
 
 impl Joiners {
     pub(super) fn new(new: SecretKey) -> Self {
-        let keys = SortedSet::from_iter([new.fingerprint().to_bytes()]);
-        Self { new, members: SortedSet::new(), keys, table: KeyTable::new() }
+        let keys = BTreeSet::from_iter([new.fingerprint().to_bytes()]);
+        Self { new, members: BTreeSet::new(), keys, table: KeyTable::new() }
     }
 
     /// Moves joiners from `table` into `self`. A joiner with an unknown key stays in `table`,
@@ -62,7 +63,9 @@ impl Joiners {
 
     pub(super) fn removals(&self, old: KeyId) -> Requests {
         let holders = self.table.iter().filter(|(_, keys)| keys.iter().any(|held| held.id == old));
-        collect_btree(holders.map(|(member, _)| (member.clone(), KeyRequest::Remove(old, None))))
+        BTreeMap::from_iter(
+            holders.map(|(member, _)| (member.clone(), KeyRequest::Remove(old, None))),
+        )
     }
 
     /// Returns the requests that keep joiners in line with the rotation's `step`. `is_activated` is
@@ -83,7 +86,9 @@ impl Joiners {
             }
         };
         let members = self.table.iter();
-        collect_btree(members.filter_map(|(member, keys)| Some((member.clone(), request(keys)?))))
+        BTreeMap::from_iter(
+            members.filter_map(|(member, keys)| Some((member.clone(), request(keys)?))),
+        )
     }
 }
 

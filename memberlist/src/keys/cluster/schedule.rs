@@ -6,10 +6,10 @@
 //! the next one takes over if that member fails. Even if two act at once, as in a partition, no
 //! member is cut off.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use memberlist_protocol::sorted::SortedSet;
 use memberlist_protocol::{NodeId, NodeState, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
 use memberlist_transport::Backoff;
@@ -35,8 +35,8 @@ const MEMBERS_PER_STEP_TIME: usize = 3 * CONCURRENCY;
 
 /// A snapshot of the hosts that may block a step, used to notice when one stops blocking.
 struct AbsentHosts {
-    failed: SortedSet<NodeId>,
-    retired_seeds: SortedSet<NodeId>,
+    failed: BTreeSet<NodeId>,
+    retired_seeds: BTreeSet<NodeId>,
 }
 
 impl AbsentHosts {
@@ -216,7 +216,7 @@ impl KeyManager<'_> {
         self.check_reached(&listed, &needs)?;
 
         // A key that an absent host needs must not hold up other removals or the next rotation.
-        let mut removable = SortedSet::new();
+        let mut removable = BTreeSet::new();
         let mut blocked = Ok(());
         for key in listed.keys().into_keys() {
             // A member may learn of a removal late, so removed keys can still show up here.
@@ -277,7 +277,7 @@ impl KeyManager<'_> {
         &self,
         key: SecretKey,
         listed: KeyReport,
-        removable: &SortedSet<Fingerprint>,
+        removable: &BTreeSet<Fingerprint>,
         grace: Option<Duration>,
     ) -> Result<(), KeysError> {
         let name = key.fingerprint();
@@ -350,9 +350,7 @@ impl KeyManager<'_> {
         // Our primary key is expiring, and we have no successor for it.
         if is_replaced {
             let is_current = |key| !listed.expiring.contains_key(&key);
-            let ahead = Vec::from_iter(
-                listed.members_where(|answer| answer.primary().is_some_and(is_current)),
-            );
+            let ahead = listed.members_where(|answer| answer.primary().is_some_and(is_current));
             if !ahead.is_empty() {
                 return Err(format!(
                     "this node lacks the primary key of {}",

@@ -1,6 +1,5 @@
 //! Tracks whether the keyring file is in sync with the keyring.
 
-use memberlist_protocol::sorted::sort_by;
 use memberlist_security::{Fingerprint, SecretKey};
 
 /// Numbers keyring changes sequentially. The file is up to date when `saved == made`.
@@ -78,7 +77,7 @@ impl FileSync {
 pub(crate) fn fingerprints(keys: &[SecretKey]) -> Vec<Fingerprint> {
     let mut all: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
     if let [_, others @ ..] = &mut all[..] {
-        sort_by(others, Ord::cmp);
+        others.sort_by(Ord::cmp);
     }
     all
 }

@@ -7,8 +7,9 @@
 //! that have missed the command. A line has the word `given-up`, the member's name as hexadecimal
 //! bytes, and the fingerprints of the keys.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use memberlist_protocol::NodeId;
-use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_security::{Fingerprint, MAX_KEYS};
 
 use super::names::{name_from_hex, name_to_hex};
@@ -19,7 +20,7 @@ const MAX_NAMES: usize = 256;
 /// Maps each given-up member to the keys that existed when it was given up, as long as we still
 /// hold them.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct GivenUp(SortedMap<NodeId, SortedSet<Fingerprint>>);
+pub(crate) struct GivenUp(BTreeMap<NodeId, BTreeSet<Fingerprint>>);
 
 impl GivenUp {
     /// Records that `member` may have `keys`. Returns whether anything changed.

@@ -8,9 +8,9 @@
 //! start comes from the wall clock. Because that may be wrong, it is tracked separately, and counts
 //! only to the extent that each peer was down too.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use memberlist_protocol::sorted::{SortedMap, sort_by_key};
 use memberlist_security::{Fingerprint, KeyInfo, MAX_KEYS};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use super::summary::{Fate, MAX_RECORDS, Record, Summary, Usage};
 const CLEARLY_OLDER: Duration = Duration::from_secs(60);
 
 pub(crate) struct History {
-    records: SortedMap<Fingerprint, TimedRecord>,
+    records: BTreeMap<Fingerprint, TimedRecord>,
     primary: Wear,
     /// Usage of non-primary keys, latest last, in case one becomes the primary again.
     others: Vec<Wear>,
@@ -178,7 +178,7 @@ impl History {
 
     pub(super) fn newest(&self, limit: usize) -> Vec<(Fingerprint, Record)> {
         let mut all: Vec<_> = self.records.iter().map(|(key, timed)| (*key, timed.now())).collect();
-        sort_by_key(&mut all, |(_, record)| std::cmp::Reverse(record.serial));
+        all.sort_by_key(|(_, record)| std::cmp::Reverse(record.serial));
         all.truncate(limit);
         all
     }

@@ -7,13 +7,14 @@
 //! A side file preserves this across restarts. Each line holds a sent key's fingerprint and those
 //! of the older keys. Without the file, this node doesn't send any keys.
 
-use memberlist_protocol::sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use memberlist_security::{Fingerprint, KeyInfo};
 
 #[derive(Clone, Default)]
 pub(crate) struct Successors {
     /// Maps each key received over the network to the keys that it succeeds.
-    older: SortedMap<Fingerprint, SortedSet<Fingerprint>>,
+    older: BTreeMap<Fingerprint, BTreeSet<Fingerprint>>,
 }
 
 impl Successors {
@@ -21,7 +22,7 @@ impl Successors {
     pub(crate) fn add(&mut self, key: Fingerprint, held: &[KeyInfo]) {
         let Some(new) = held.iter().find(|held| held.fingerprint == key) else { return };
         let older = held.iter().filter(|held| held.retired || held.revision < new.revision);
-        let known = self.older.get_or_insert(key, SortedSet::new());
+        let known = self.older.entry(key).or_default();
         known.extend(older.map(|held| held.fingerprint));
     }
 
@@ -41,7 +42,7 @@ impl Successors {
     }
 
     /// Returns the keys that this key succeeds, or `None` if it must not be sent.
-    pub(crate) fn older_than(&self, key: &Fingerprint) -> Option<&SortedSet<Fingerprint>> {
+    pub(crate) fn older_than(&self, key: &Fingerprint) -> Option<&BTreeSet<Fingerprint>> {
         self.older.get(key)
     }
 

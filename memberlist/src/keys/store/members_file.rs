@@ -3,13 +3,14 @@
 //! In every release, a later line about a member overrides earlier ones, so changes are simply
 //! appended. The file is compacted once the appended lines outnumber its members.
 
+use std::collections::BTreeMap;
+
 use memberlist_protocol::NodeId;
-use memberlist_protocol::sorted::SortedMap;
 
 use crate::keys::state::names::name_to_hex;
 
 /// One line per member, including the newline.
-pub(crate) type Lines = SortedMap<NodeId, String>;
+pub(crate) type Lines = BTreeMap<NodeId, String>;
 
 #[derive(Default)]
 pub(crate) struct MembersFile {
