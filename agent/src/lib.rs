@@ -35,7 +35,7 @@
 //! the agent keeps running and drops lines. The log has the number of lost lines as soon as a line
 //! can be written again.
 //!
-//! The log never blocks the agent. If 16 MiB of it wait for their reader, the agent drops and
+//! The log never blocks the agent. If 16,384 lines wait for their reader, the agent drops and
 //! counts further lines.
 //!
 //! | exit status | meaning |
@@ -78,7 +78,7 @@ use crate::control::server::Socket;
 use crate::control::{Stop, stdin};
 use crate::http::{Http, Server};
 use crate::node::events::{report_early_key, report_events, report_messages};
-use crate::node::log::{LogLevel, flush_log, print_error, start_logging};
+use crate::node::log::{LogLevel, print_error, start_logging};
 use crate::node::signals::Signals;
 use crate::node::tls::Reloader;
 use crate::node::{About, Agent};
@@ -121,13 +121,8 @@ pub fn main() -> ExitCode {
         Ok(Task::Print(text)) => return text.print().unwrap_or_else(|error| fail(&error)),
         Err(refusal) => return refusal.print(),
     };
-    let log = match start_logging() {
-        Ok(log) => log,
-        Err(error) => return fail(&format!("could not initialize logging: {error}")),
-    };
-    let status = load_and_run(&args, log);
-    flush_log();
-    status
+    let (log, _flush_at_exit) = start_logging();
+    load_and_run(&args, log)
 }
 
 fn load_and_run(args: &Args, log: LogLevel) -> ExitCode {

@@ -1,24 +1,46 @@
 //! The log on standard error.
+//!
+//! A write to a full pipe blocks, and a blocked node is declared dead, so a separate thread writes.
+//! Lines that exceed its queue are dropped and counted.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use super::log_queue::LogQueue;
+use crate::output::write_some;
+
+/// The queue allocates its slots up front.
+const MAX_QUEUED_LINES: usize = 16_384;
 
 /// The queue to standard error, once the log has started.
-static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+static QUEUE: OnceLock<NonBlocking> = OnceLock::new();
 
 /// Changes the filter of the log while the agent runs.
 pub(crate) type LogLevel = reload::Handle<EnvFilter, Registry>;
 
-pub(crate) fn start_logging() -> io::Result<LogLevel> {
-    let queue = LogQueue::start(io::stderr())?;
-    let queue = Arc::clone(QUEUE.get_or_init(|| queue));
+/// Standard error, which the parent process may have left in non-blocking mode.
+struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        write_some(&mut io::stderr(), bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Dropping the guard waits up to a second for the queued lines to be written.
+pub(crate) fn start_logging() -> (LogLevel, WorkerGuard) {
+    let (queue, guard) =
+        NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).finish(Stderr);
+    let queue = QUEUE.get_or_init(|| queue).clone();
 
     let filter =
         EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).from_env_lossy();
@@ -26,26 +48,20 @@ pub(crate) fn start_logging() -> io::Result<LogLevel> {
     let lines =
         tracing_subscriber::fmt::layer().with_writer(queue).with_ansi(io::stderr().is_terminal());
     tracing_subscriber::registry().with(filter).with(lines).init();
-    Ok(level)
+    (level, guard)
 }
 
 /// Prints a line to standard error, after the queued lines of the log.
 pub(crate) fn print_error(line: &str) {
-    match QUEUE.get() {
-        Some(queue) => queue.push(format!("{line}\n").into_bytes()),
-        // If standard error is closed, the error cannot be reported.
-        None => drop(writeln!(io::stderr(), "{line}")),
-    }
-}
-
-/// Waits until all lines are written, unless their reader has stopped reading.
-pub(crate) fn flush_log() {
-    if let Some(queue) = QUEUE.get() {
-        queue.wait_until_written();
-    }
+    let line = format!("{line}\n");
+    // If standard error is closed, the error cannot be reported.
+    let _ = match QUEUE.get() {
+        Some(queue) => queue.clone().write_all(line.as_bytes()),
+        None => io::stderr().write_all(line.as_bytes()),
+    };
 }
 
 /// Returns the number of lines that the log has dropped since its start.
 pub(crate) fn dropped_lines() -> u64 {
-    QUEUE.get().map_or(0, |queue| queue.dropped())
+    QUEUE.get().map_or(0, |queue| queue.error_counter().dropped_lines() as u64)
 }

@@ -6,7 +6,6 @@
 
 pub(crate) mod events;
 pub(crate) mod log;
-mod log_queue;
 pub(crate) mod signals;
 #[cfg(unix)]
 pub(crate) mod systemd;
