@@ -13,17 +13,10 @@ use crate::output::sanitize::is_likely_key;
 const MAX_KEY_FILE_BYTES: u64 = 4096;
 const MAX_SETTINGS_MIB: u64 = 4;
 
-/// The error of a file in UTF-16.
-pub(crate) const UTF_16: &str = "the file is saved as UTF-16; save it as UTF-8";
-
-/// Returns the text of a file, without a byte-order mark. An error says what is wrong with the
-/// encoding.
+/// Returns the text of a file, without a byte-order mark.
 pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
-    if is_utf_16(bytes) {
-        return Err(UTF_16);
-    }
-    let text = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
-    std::str::from_utf8(text).map_err(|_| "the file is not saved as UTF-8")
+    let text = str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text; save it as UTF-8")?;
+    Ok(text.trim_start_matches('\u{feff}'))
 }
 
 /// Reads a file with settings, up to their limit. The file may be a pipe, so its size is unknown in
@@ -55,31 +48,16 @@ pub(crate) fn read_key(path: &str) -> Result<SecretKey, String> {
     })
 }
 
-/// Returns whether a file is encoded in UTF-16, with a byte-order mark or without.
-///
-/// All files of the agent begin with an ASCII character. In UTF-16, one of its two bytes is zero.
-pub(crate) fn is_utf_16(bytes: &[u8]) -> bool {
-    matches!(bytes, [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, 1..=0xFF, ..] | [1..=0xFF, 0, ..])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn utf_16_is_recognized_without_a_byte_order_mark() {
-        let encode = |text: &str, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            text.encode_utf16().flat_map(bytes).collect()
-        };
-        for text in ["name = \"a\"", "\u{feff}name = \"a\"", "{}", "# käse"] {
-            for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-                let error = decode(&encode(text, bytes)).unwrap_err();
-                assert!(error.contains("UTF-16"), "{text}: {error}");
-            }
-            assert_eq!(decode(text.as_bytes()), Ok(text.trim_start_matches('\u{feff}')));
+    fn other_encodings_are_rejected_with_advice() {
+        assert_eq!(decode("\u{feff}# käse".as_bytes()), Ok("# käse"));
+        for bytes in [&b"k\xe4se"[..], b"\xff\xfe{\0}\0", b"\xfe\xff\0{\0}"] {
+            assert!(decode(bytes).unwrap_err().ends_with("save it as UTF-8"));
         }
-        assert_eq!(decode(b""), Ok(""));
-        assert!(decode(b"k\xe4se").unwrap_err().contains("UTF-8"));
     }
 
     #[cfg(unix)]

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use crate::durable::{self, Access};
+use crate::key::without_mark;
 use crate::key::{KeyError, SecretKey};
 use crate::keyring::MAX_KEYS;
 
@@ -59,8 +60,8 @@ pub enum KeyringFileError {
         /// The 1-based column number, or 0 if unknown.
         column: usize,
     },
-    /// The file is in UTF-16, as saved by some Windows editors.
-    #[error("key file {} is saved as UTF-16; save it as UTF-8", path.display())]
+    /// The file isn't UTF-8. It's usually UTF-16, as saved by some Windows editors.
+    #[error("key file {} is not UTF-8 text; save it as UTF-8", path.display())]
     Utf16 {
         /// The path of the file.
         path: PathBuf,
@@ -143,13 +144,11 @@ impl KeyringFile {
     pub fn load_join_keys(path: impl AsRef<Path>) -> Result<Self, KeyringFileError> {
         let path = path.as_ref();
         let (mut text, open_to_others) = read(path)?;
-        // Leave UTF-16 untouched, so that `content` can still detect it.
-        if !is_utf_16(&text) {
-            blank_comments(&mut text);
-        }
+        // Comments may have any encoding.
+        blank_comments(&mut text);
         let text = content(path, &text)?;
 
-        let is_json = matches!(text.trim_ascii_start(), [b'[' | b'{' | b'"', ..]);
+        let is_json = text.trim_ascii_start().starts_with(['[', '{', '"']);
         let keys = if is_json { parse_json(path, text) } else { parse_lines(path, text) }?;
         Ok(Self { keys, open_to_others })
     }
@@ -225,20 +224,10 @@ fn read(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyringFileError> {
     Ok((text, open_to_others(&metadata)))
 }
 
-const UTF_8_MARK: &[u8] = b"\xEF\xBB\xBF";
-
-/// Detects UTF-16, even without a byte-order mark: the file starts with an ASCII character, so one
-/// of its first two bytes is then zero.
-fn is_utf_16(text: &[u8]) -> bool {
-    matches!(text, [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, 1..=0xFF, ..] | [1..=0xFF, 0, ..])
-}
-
-/// Strips any UTF-8 byte-order mark, and rejects UTF-16 and empty files.
-fn content<'a>(path: &Path, text: &'a [u8]) -> Result<&'a [u8], KeyringFileError> {
-    if is_utf_16(text) {
-        return Err(KeyringFileError::Utf16 { path: path.to_owned() });
-    }
-    let text = text.strip_prefix(UTF_8_MARK).unwrap_or(text);
+/// Strips any byte-order mark, and rejects other encodings and empty files.
+fn content<'a>(path: &Path, bytes: &'a [u8]) -> Result<&'a str, KeyringFileError> {
+    let text = str::from_utf8(bytes).map_err(|_| KeyringFileError::Utf16 { path: path.into() })?;
+    let text = without_mark(text);
     if text.trim_ascii().is_empty() {
         return Err(KeyringFileError::Empty { path: path.to_owned() });
     }
@@ -255,20 +244,19 @@ fn blank_comments(text: &mut [u8]) {
     }
 }
 
-fn parse_lines(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
-    let lines = text.split(|byte| b"\r\n".contains(byte));
+fn parse_lines(path: &Path, text: &str) -> Result<Vec<SecretKey>, KeyringFileError> {
+    let lines = text.split(['\r', '\n']);
     let key = |(index, line)| {
         let bad = |error| KeyringFileError::BadKey { path: path.to_owned(), index, error };
-        let line = std::str::from_utf8(line).map_err(|_| bad(KeyError::NotBase64))?;
         SecretKey::from_base64(line).map_err(bad)
     };
     lines.filter(|line| !line.trim_ascii().is_empty()).enumerate().map(key).collect()
 }
 
-fn parse_json(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
+fn parse_json(path: &Path, text: &str) -> Result<Vec<SecretKey>, KeyringFileError> {
     // Only keep the error's position, since serde's message could quote a key.
     let texts: Vec<Zeroizing<String>> =
-        serde_json::from_slice(text).map_err(|error| KeyringFileError::NotJson {
+        serde_json::from_str(text).map_err(|error| KeyringFileError::NotJson {
             path: path.to_owned(),
             line: error.line(),
             column: error.column(),
@@ -398,12 +386,10 @@ mod tests {
         let key = SecretKey::from_base64(KEY).unwrap();
         let text = format!("[\r\n  \"{KEY}\"\r\n]\r\n\r\n");
         assert_eq!(load_text(format!("\u{feff}{text}")).unwrap().keys, [key]);
-        for text in [format!("\u{feff}{text}"), text] {
-            for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-                let encoded: Vec<u8> = text.encode_utf16().flat_map(bytes).collect();
-                let error = load_text(encoded).unwrap_err();
-                assert!(error.to_string().ends_with("save it as UTF-8"), "{error}");
-            }
+        for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let encoded: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect();
+            let error = load_text(encoded).unwrap_err();
+            assert!(error.to_string().ends_with("save it as UTF-8"), "{error}");
         }
         for text in ["", "\r\n", "\u{feff}"] {
             let error = load_text(text).unwrap_err();
@@ -441,7 +427,13 @@ mod tests {
             assert_eq!(load(text).unwrap(), [SecretKey::from_base64(KEY).unwrap()], "{text}");
         }
         assert!(matches!(load("# KEY\n\n"), Err(KeyringFileError::Empty { .. })));
-        assert!(matches!(load("#\0 \0"), Err(KeyringFileError::Utf16 { .. })));
+
+        let load = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            KeyringFile::load_join_keys(&file)
+        };
+        assert!(matches!(load(b"\xff\xfe#\0 \0"), Err(KeyringFileError::Utf16 { .. })));
+        load(&[b"# k\xe4se\n", KEY.as_bytes()].concat()).unwrap();
     }
 
     #[test]

@@ -147,8 +147,7 @@ impl SecretKey {
     }
 
     fn decode_base64(text: &str) -> Result<Self, KeyError> {
-        // Some editors add a byte-order mark.
-        let text = text.trim_start_matches('\u{feff}').trim_ascii();
+        let text = without_mark(text).trim_ascii();
         // Allocate up front, because reallocating would leave copies of the key in freed memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));
         let engine = if text.contains(['-', '_']) {
@@ -318,6 +317,11 @@ impl FromStr for Fingerprint {
         let number = u64::from_str_radix(text, 16).map_err(|_| FingerprintParseError)?;
         Ok(Self(number.to_be_bytes()))
     }
+}
+
+/// Strips the byte-order mark that some editors add.
+pub(crate) fn without_mark(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
 }
 
 #[cfg(test)]

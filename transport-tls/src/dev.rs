@@ -92,9 +92,8 @@ impl ClusterCa {
     /// # Errors
     /// Returns [`TlsError`] if either is malformed, or the key doesn't match the certificate.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
-        // Some editors add a byte-order mark.
-        let cert_pem = cert_pem.trim_start_matches('\u{feff}');
-        let key_pem = key_pem.trim_start_matches('\u{feff}');
+        let [cert_pem, key_pem] =
+            [cert_pem, key_pem].map(|pem| pem.trim_start_matches(formats::BYTE_ORDER_MARK));
 
         // `Issuer` doesn't check that the key matches, and peers would reject anything signed with
         // the wrong one.

@@ -12,7 +12,7 @@ pub(crate) type Input<'a> = (&'a str, &'a [u8]);
 const SEQUENCE: u8 = 0x30;
 /// A PKCS #12 archive starts with this field, the INTEGER 3 for its version.
 const PKCS_12: &[u8] = &[2, 1, 3];
-const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
+pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 enum Format<'a> {
     Pem(&'a [u8]),
@@ -31,10 +31,14 @@ fn format<'a>((what, bytes): Input<'a>) -> Result<Format<'a>, TlsError> {
             "it is a PKCS#12 archive; convert it with `openssl pkcs12 -nodes -in FILE`"
         }
         Some((SEQUENCE, fields)) if rest.is_empty() => return Ok(Format::Der(fields)),
-        _ if bytes.starts_with(b"\xFF\xFE") || bytes.starts_with(b"\xFE\xFF") => {
-            "it is saved as UTF-16; save it as UTF-8"
+        // The text around PEM sections may have any encoding.
+        _ if count(bytes, b"-----BEGIN") == 0 && str::from_utf8(bytes).is_err() => {
+            "it is neither DER nor UTF-8 text; save it as UTF-8"
         }
-        _ => return Ok(Format::Pem(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes))),
+        _ => {
+            let text = bytes.strip_prefix(BYTE_ORDER_MARK.as_bytes());
+            return Ok(Format::Pem(text.unwrap_or(bytes)));
+        }
     };
     Err(TlsError::NotPem { what: what.to_owned(), why })
 }

@@ -7,7 +7,6 @@ use memberlist::quic::{self, Reload, TlsConfig, TlsError};
 
 use crate::output::Output;
 use crate::output::report::Report;
-use crate::text_file;
 
 /// The certificate files of a node.
 #[derive(Clone, Debug)]
@@ -43,22 +42,15 @@ impl TlsFiles {
         match error {
             TlsError::NoName => format!("{}: {error}", self.cert()),
             TlsError::OtherName { found, .. } => self.other_name(found),
-            _ => self.text_error().unwrap_or_else(|| error.to_string()),
+            _ => self.empty_file().unwrap_or_else(|| error.to_string()),
         }
     }
 
-    /// Finds a file that is empty or encoded in UTF-16. The errors about certificates do not name
-    /// these causes.
-    fn text_error(&self) -> Option<String> {
-        self.files.paths().iter().find_map(|path| {
-            let bytes = fs::read(path).ok()?;
-            let error = match bytes.trim_ascii().is_empty() {
-                true => "the file is empty",
-                false if text_file::is_utf_16(&bytes) => text_file::UTF_16,
-                false => return None,
-            };
-            Some(format!("{}: {error}", path.display()))
-        })
+    /// Finds an empty file, since the errors about certificates don't name that cause.
+    fn empty_file(&self) -> Option<String> {
+        let is_empty = |path| fs::read(path).is_ok_and(|bytes| bytes.trim_ascii().is_empty());
+        let path = self.files.paths().iter().find(|path| is_empty(path.to_path_buf()))?;
+        Some(format!("{}: the file is empty", path.display()))
     }
 
     fn report(&self, result: Result<Reload, TlsError>) -> Report {

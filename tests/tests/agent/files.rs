@@ -8,7 +8,7 @@ const TOML: &str = "name = \"a\"\n[agent]\nbind = \"127.0.0.1:0\"\n";
 const JSON: &str = r#"{"name": "a", "agent": {"bind": "127.0.0.1:0"}}"#;
 
 fn utf_16(text: &str) -> Vec<u8> {
-    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
 /// Writes the file, and runs the agent with these flags. Returns its only line on standard error.
@@ -64,18 +64,18 @@ fn an_empty_settings_file_is_called_empty() {
 }
 
 #[test]
-fn files_in_utf_16_are_named_as_such() {
+fn files_in_utf_16_get_advice() {
     let dir = TempDir::new("utf-16");
     let node = ["--name", "a", "--bind", "127.0.0.1:0"];
     for (name, content) in [("a.toml", TOML), ("a.json", JSON), ("a.conf", JSON)] {
         let file = dir.file(name);
         let reported = refusal(&file, utf_16(content), &["--config", &file]);
-        assert!(reported.contains("saved as UTF-16"), "{reported}");
+        assert!(reported.contains("save it as UTF-8"), "{reported}");
     }
     let keyring = dir.file("keyring");
     let flags = [&node[..], &["--keyring", &keyring]].concat();
     let reported = refusal(&keyring, utf_16(&format!("[\"{KEY}\"]")), &flags);
-    assert!(reported.contains("saved as UTF-16"), "{reported}");
+    assert!(reported.contains("save it as UTF-8"), "{reported}");
 
     let certs = dir.file("certs");
     let made = run_to_end(&["certs", "--out", &certs, "--name", "a"]);
@@ -86,7 +86,7 @@ fn files_in_utf_16_are_named_as_such() {
     for file in [&cert, &key, &ca] {
         let good = fs::read_to_string(file).unwrap();
         let reported = refusal(file, utf_16(&good), &flags);
-        assert!(reported.contains(&format!("{file}: the file is saved as UTF-16")), "{reported}");
+        assert!(reported.contains(file) && reported.contains("save it as UTF-8"), "{reported}");
         let reported = refusal(file, "\n", &flags);
         assert!(reported.contains(&format!("{file}: the file is empty")), "{reported}");
         fs::write(file, good).unwrap();

@@ -67,7 +67,10 @@ fn certificates_with_byte_order_marks_and_crlf_are_read() {
     let utf_16: Vec<u8> =
         format!("\u{feff}{key}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let error = TlsConfig::from_pem(cert.as_bytes(), &utf_16, roots.as_bytes()).unwrap_err();
-    assert_eq!(error.to_string(), "the key is not PEM: it is saved as UTF-16; save it as UTF-8");
+    assert_eq!(
+        error.to_string(),
+        "the key is not PEM: it is neither DER nor UTF-8 text; save it as UTF-8"
+    );
 }
 
 #[tokio::test]
