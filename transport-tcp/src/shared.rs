@@ -10,7 +10,7 @@ use memberlist_transport::{
 };
 use memberlist_transport_tls::Reloader;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, SetOnce, mpsc, watch};
 
 use crate::certificates::Certificates;
 use crate::config::TcpConfig;
@@ -64,7 +64,7 @@ pub(crate) struct Shared {
     pub(crate) received: PacketQueue,
     /// An empty semaphore that closes with the transport. A `watch` channel would wake its waiters
     /// in random order, so in-memory runs wouldn't be reproducible.
-    closed: Semaphore,
+    closed: SetOnce<()>,
     pub(crate) warnings: RateLimit,
     #[cfg(feature = "metrics")]
     pub(crate) series: memberlist_transport::metrics::Series,
@@ -103,7 +103,7 @@ impl Shared {
             accepted,
             pool: Mutex::new(Pool::new(limits)),
             received: PacketQueue::new(config.max_packets_received),
-            closed: Semaphore::new(0),
+            closed: SetOnce::new(),
             warnings: RateLimit::default(),
             #[cfg(feature = "metrics")]
             series: memberlist_transport::metrics::Series::of(crate::metrics::CATALOGUE),
@@ -121,16 +121,15 @@ impl Shared {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed.is_closed()
+        self.closed.initialized()
     }
 
     pub(crate) fn set_closed(&self) {
-        self.closed.close();
+        let _ = self.closed.set(());
     }
 
     pub(crate) async fn until_closed(&self) {
-        // There are no permits, so this only returns once the semaphore is closed.
-        let _ = self.closed.acquire().await;
+        self.closed.wait().await;
     }
 
     pub(crate) fn warn_refused(&self, peer: Option<SocketAddr>, text: &str) {

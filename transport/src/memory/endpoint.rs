@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::Instant;
 
 use super::alarm::Alarm;
@@ -45,7 +45,7 @@ pub(super) struct Endpoint {
     pub(super) stream_room: Semaphore,
     /// An empty semaphore that closes with the node. A `watch` channel would wake its waiters in
     /// random order, so runs wouldn't be reproducible.
-    closed: Semaphore,
+    closed: SetOnce<()>,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +80,7 @@ impl Endpoint {
             inbox: Mutex::default(),
             sender: Mutex::new(Sender { dice, streams_dialled: 0 }),
             stream_room: Semaphore::new(QUEUED_STREAMS),
-            closed: Semaphore::new(0),
+            closed: SetOnce::new(),
         }
     }
 
@@ -89,12 +89,11 @@ impl Endpoint {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.closed.is_closed()
+        self.closed.initialized()
     }
 
     pub(super) async fn closed(&self) {
-        // There are no permits, so this only returns once the semaphore is closed.
-        let _ = self.closed.acquire().await;
+        self.closed.wait().await;
     }
 
     /// Randomly decides whether the next outbound packet is lost or duplicated, and its delay.
@@ -229,7 +228,7 @@ impl Endpoint {
 
         drop(streams);
         self.stream_room.close();
-        self.closed.close();
+        let _ = self.closed.set(());
         // A frozen process has to run again to notice that it was closed.
         self.process.thaw();
         for waker in wakers.into_iter().flatten() {
