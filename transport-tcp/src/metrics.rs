@@ -2,22 +2,11 @@
 
 use std::net::SocketAddr;
 
-use memberlist_transport::metrics::{Catalogue, Description, Reading};
-use memberlist_transport::{CountDocs, EcoString, Transport};
+use memberlist_transport::metrics::Reading;
+use memberlist_transport::{EcoString, Transport};
 
+use crate::TcpTransport;
 use crate::endpoint::Endpoint;
-use crate::{TcpStats, TcpTransport};
-
-pub(crate) const CATALOGUE: Catalogue = Catalogue {
-    prefix: "memberlist.tcp.",
-    counters: TcpStats::help_texts,
-    gauges: &[Description {
-        name: "connections",
-        unit: "count",
-        help: "open connections for packets",
-    }],
-    histograms: &[],
-};
 
 impl TcpTransport {
     /// Writes the transport's metrics to the current `metrics` recorder.
@@ -28,7 +17,7 @@ impl TcpTransport {
     ///
     /// | name | kind | value |
     /// |---|---|---|
-    /// | `memberlist.tcp.` and a field of [`TcpStats`] | counter | increase since the last call |
+    /// | `memberlist.tcp.` and a field of [`TcpStats`](crate::TcpStats) | counter | increase since the last call |
     /// | `memberlist.tcp.connections` | gauge | open connections for packets |
     ///
     /// Every series carries the node's labels or, if it has none, a `node` label with its name or

@@ -106,7 +106,7 @@ impl Shared {
             closed: SetOnce::new(),
             warnings: RateLimit::default(),
             #[cfg(feature = "metrics")]
-            series: memberlist_transport::metrics::Series::of(crate::metrics::CATALOGUE),
+            series: memberlist_transport::metrics::Series::of(crate::stats::CATALOGUE),
             config,
         });
         (shared, receiver)

@@ -1,5 +1,7 @@
 //! Transport counters.
 
+#[cfg(feature = "metrics")]
+use memberlist_transport::{CountDocs, metrics::Catalogue, metrics::Description};
 memberlist_transport::counters! {
     /// Counts since the transport was bound. [`TcpTransport::stats`](crate::TcpTransport::stats)
     /// and [`StreamTransport::stats`](crate::streams::StreamTransport::stats) return them.
@@ -75,3 +77,15 @@ memberlist_transport::counters! {
         names_refused,
     }
 }
+
+#[cfg(feature = "metrics")]
+pub(crate) const CATALOGUE: Catalogue = Catalogue {
+    prefix: "memberlist.tcp.",
+    counters: TcpStats::help_texts,
+    gauges: &[Description {
+        name: "connections",
+        unit: "count",
+        help: "open connections for packets",
+    }],
+    histograms: &[],
+};

@@ -128,7 +128,7 @@ pub(crate) fn open_failed(peer: &Peer, error: &OpenError) -> ExchangeError {
 }
 
 /// Turns a panic in an exchange into an error, so that its caller still gets a result.
-pub(crate) async fn catch_panic<R, E>(
+pub(crate) async fn fail_on_panic<R, E>(
     exchange: impl Future<Output = Result<R, E>>,
     into_error: impl FnOnce(ChannelError) -> E,
 ) -> Result<R, E> {

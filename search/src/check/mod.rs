@@ -53,7 +53,7 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 ///
 /// A promise between two members holds while they *reach* each other: their link loses at most 10 %
 /// of its packets, neither host is paused or throttled, and their keys fit. Two round trips must
-/// also fit into `stream_timeout`. `NewIsListed`, `NoWrongDeath` and `MapsAgree` even apply if only
+/// also fit into `stream_timeout`. `NewIsListed`, `NoWrongDeath` and `MemberStatesAgree` even apply if only
 /// packets or only streams pass. Without packets, the two round trips of a ping over a stream must
 /// fit into its probe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -84,14 +84,14 @@ pub(crate) enum Promise {
     OneProcessPerName,
     /// A node gets the current map of each member that it lists. A map that exceeds a packet needs
     /// streams between the two, directly or through other members.
-    MapsAgree,
+    MemberStatesAgree,
     /// In the native format, a change of up to 2 kB arrives within a second and five round trips,
     /// whatever other members write or send. If other members have faults, it may also wait for one
     /// probe.
     SmallChangeIsFast,
     /// In the native format and without faults, a node that has settled has the maps that its seeds
     /// had at its start.
-    SettledHasMaps,
+    SettledHasMemberStates,
     /// A request, or a reliable message or broadcast in the native format, never arrives twice.
     AtMostOnce,
     /// `Ok` means delivered, and the answer and `may_be_delivered` of a request are right.

@@ -76,7 +76,7 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
         sample.views.iter().map(|view| view.node.member_state(view.node.name()).size()).sum();
     let limit = sample.limits.map(bytes, round_trip);
     if age > limit && can_travel(sample, reader, owner, sample.now - limit) {
-        breach(Promise::MapsAgree);
+        breach(Promise::MemberStatesAgree);
     }
     health::note_wrong_view(sample, reader, pair.1, |_| limit, detail);
 }
@@ -112,7 +112,7 @@ fn small_change_limit(
 }
 
 /// Returns the versions of the maps that all running seeds of a new process have.
-pub(crate) fn common_maps(world: &World, new: &Process) -> Vec<(Rc<Process>, u64)> {
+pub(crate) fn common_member_states(world: &World, new: &Process) -> Vec<(Rc<Process>, u64)> {
     let mut others = world.running();
     others.retain(|process| process.id != new.id);
     let seeds: Vec<Node> =
@@ -126,7 +126,11 @@ pub(crate) fn common_maps(world: &World, new: &Process) -> Vec<(Rc<Process>, u64
 
 /// A node that has settled on a network without faults must have the maps that its seeds had at its
 /// start.
-pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Process>, u64)]) {
+pub(crate) fn check_settled(
+    world: &World,
+    new: &Process,
+    common_member_states: &[(Rc<Process>, u64)],
+) {
     let Some(node) = new.node() else { return };
     let since = new.started;
     let is_undisturbed = !world.scenario.has_faults(&(since..=world.now()))
@@ -136,7 +140,7 @@ pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Pro
         return;
     }
     let lists = |node: &Node, other: &Process| node.members().iter().any(|it| other.matches(it));
-    for (owner, version) in common_maps {
+    for (owner, version) in common_member_states {
         // A seed that has rejected the node belongs to another cluster for now.
         let is_member = lists(&node, owner) && owner.node().is_some_and(|it| lists(&it, new));
         if is_member
@@ -145,7 +149,7 @@ pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Pro
         {
             let detail =
                 format!("{new} has settled without version {version} of the map of {owner}");
-            report(world, Promise::SettledHasMaps, since, &detail);
+            report(world, Promise::SettledHasMemberStates, since, &detail);
         }
     }
 }

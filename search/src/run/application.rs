@@ -125,7 +125,7 @@ async fn read_requests(world: Rc<World>, process: Rc<Process>, mut requests: Inc
 /// Starts as the manual's sharded service does: publishes a key, and waits for the members and
 /// their maps.
 async fn settle(world: Rc<World>, process: Rc<Process>, node: Node) {
-    let common_maps = state::common_maps(&world, &process);
+    let common_member_states = state::common_member_states(&world, &process);
     if world.scenario.settings.reads_native() {
         let published = node.set_state(state::PROCESS_KEY, process.id.to_string()).await;
         world.log(format_args!("{process} has published its key: {published:?}"));
@@ -136,7 +136,7 @@ async fn settle(world: Rc<World>, process: Rc<Process>, node: Node) {
     };
     world.log(format_args!("{process} has settled: {settled:?}"));
     if settled.is_ok() {
-        state::check_settled(&world, &process, &common_maps);
+        state::check_settled(&world, &process, &common_member_states);
     }
 }
 

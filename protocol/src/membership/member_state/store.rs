@@ -22,7 +22,7 @@ pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
 const KEY: (u64, u64) = (0x696c_7265_626d_656d, 0x3173_7061_6d20_7473);
 
 #[derive(Debug)]
-pub(super) struct Replica {
+pub(super) struct StoredMemberState {
     pub(super) run: RunId,
     pub(super) state: MemberState,
     /// When the copy last advanced. `None` for a restored copy.
@@ -62,7 +62,7 @@ fn hash(parts: &[&[u8]]) -> u64 {
     hasher.finish()
 }
 
-impl Replica {
+impl StoredMemberState {
     fn hash(&self, member: &NodeId) -> u64 {
         hash(&[&self.run.0, &self.state.version().to_le_bytes(), member.as_bytes()])
     }
@@ -71,7 +71,7 @@ impl Replica {
 /// All our copies of members' maps. None has version 0.
 #[derive(Debug, Default)]
 pub(super) struct Store {
-    live: BTreeMap<NodeId, Replica>,
+    live: BTreeMap<NodeId, StoredMemberState>,
     digest: Digest,
     live_bytes: usize,
     retired: BTreeMap<(NodeId, RunId), Retired>,
@@ -79,15 +79,15 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn get(&self, member: &str) -> Option<&Replica> {
+    pub(super) fn get(&self, member: &str) -> Option<&StoredMemberState> {
         self.live.get(member)
     }
 
-    pub(super) fn get_mut(&mut self, member: &str) -> Option<&mut Replica> {
+    pub(super) fn get_mut(&mut self, member: &str) -> Option<&mut StoredMemberState> {
         self.live.get_mut(member)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &Replica)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &StoredMemberState)> {
         self.live.iter()
     }
 
@@ -133,14 +133,14 @@ impl Store {
         self.take_retired(member, run);
         let old = self.remove(member);
         let unconfirmed_since = old.as_ref().and_then(|old| old.unconfirmed_since);
-        let copy = Replica { run, state, changed_at, unconfirmed_since };
+        let copy = StoredMemberState { run, state, changed_at, unconfirmed_since };
         self.digest.0 = self.digest.0.wrapping_add(copy.hash(member));
         self.live_bytes += copy.state.size();
         self.live.insert(member.clone(), copy);
         old.map_or(0, |old| old.state.version())
     }
 
-    fn remove(&mut self, member: &NodeId) -> Option<Replica> {
+    fn remove(&mut self, member: &NodeId) -> Option<StoredMemberState> {
         let copy = self.live.remove(member)?;
         self.digest.0 = self.digest.0.wrapping_sub(copy.hash(member));
         self.live_bytes -= copy.state.size();
@@ -154,7 +154,7 @@ impl Store {
         max_retired: usize,
         now: Instant,
     ) {
-        let Some(Replica { run, state, .. }) = self.remove(member) else { return };
+        let Some(StoredMemberState { run, state, .. }) = self.remove(member) else { return };
         self.free_retired_place(max_retired);
         let version = state.version();
         let state = keeps_entries.then_some(state);

@@ -116,7 +116,7 @@ fn the_update_about_a_reaped_member_is_not_sent_later() {
 }
 
 #[test]
-fn members_and_maps_arrive_without_packets() {
+fn members_and_member_states_arrive_without_packets() {
     let blocks: [fn(usize, usize) -> bool; 3] = [|_, to| to == 3, |from, _| from == 3, |_, _| true];
     for is_blocked in blocks {
         let mut net = running(8, 1);

@@ -69,7 +69,7 @@ fn a_small_change_needs_no_stream_and_a_large_one_is_pulled_once_by_each_member(
 
 #[test]
 #[ignore = "slow"]
-fn slow_pulls_do_not_load_the_same_maps_again() {
+fn slow_pulls_do_not_load_the_same_member_states_again() {
     const N: usize = 24;
     for delay in [ms(200), ms(450)] {
         let mut net = Net::complete(N, Config::lan(), false, 1);
@@ -127,7 +127,7 @@ fn an_idle_cluster_adds_five_bytes_to_each_ping_and_nothing_without_state() {
 }
 
 #[test]
-fn a_joiner_settles_only_with_all_maps_and_brings_its_own() {
+fn a_joiner_settles_only_with_all_member_states_and_brings_its_own() {
     let mut net = filled(6, Config::lan(), 1);
     // These maps need several answers.
     (0..4).for_each(|i| (0..10).for_each(|k| set(&mut net, i, &format!("large{k}"), 60_000)));
@@ -167,8 +167,9 @@ fn join_and_settle(net: &mut Net, joiners: usize, limit: Duration) {
         net.run(ms(5));
         waiting.retain(|joiner| {
             let is_stable = net.call(*joiner, |machine, now| machine.check_settled(now));
-            let has_maps = (0..members).all(|of| copy(net, *joiner, of) == copy(net, of, of));
-            assert!(has_maps || !is_stable, "n{joiner} has settled without all maps");
+            let has_member_states =
+                (0..members).all(|of| copy(net, *joiner, of) == copy(net, of, of));
+            assert!(has_member_states || !is_stable, "n{joiner} has settled without all maps");
             !is_stable
         });
     }
@@ -188,7 +189,7 @@ fn a_joiner_settles_although_its_streams_to_most_members_fail() {
 
 /// Acks, gossip and other joiners confirm the view too, but do not show that maps are missing.
 #[test]
-fn joiners_settle_only_with_all_maps_although_packets_are_lost() {
+fn joiners_settle_only_with_all_member_states_although_packets_are_lost() {
     for (members, joiners) in [(1, 1), (2, 1), (6, 1), (1, 4), (3, 8)] {
         for seed in 0..8 {
             let mut net = filled(members, Config::lan(), seed);
@@ -205,7 +206,7 @@ fn joiners_settle_only_with_all_maps_although_packets_are_lost() {
 }
 
 #[test]
-fn joiners_settle_only_with_all_maps_in_a_mesh_in_zones_and_with_wan_settings() {
+fn joiners_settle_only_with_all_member_states_in_a_mesh_in_zones_and_with_wan_settings() {
     for seed in 0..3 {
         let clusters = [
             Net::complete(12, Config::lan(), true, seed),
@@ -248,7 +249,7 @@ fn a_joiner_on_a_slow_link_does_not_settle_between_the_parts_of_a_large_state() 
 }
 
 #[test]
-fn a_joiner_among_old_nodes_settles_only_with_the_maps_of_the_new_ones() {
+fn a_joiner_among_old_nodes_settles_only_with_the_member_states_of_the_new_ones() {
     let mut net = Net::complete(12, Config::lan(), false, 1);
     fill(&mut net, 11, 20);
     // These nodes keep extensions, but neither show nor accept member state.
@@ -276,7 +277,7 @@ fn large_changes_of_all_members_at_once_need_few_pulls() {
 }
 
 #[test]
-fn the_maps_agree_two_seconds_after_the_views_whatever_the_length_of_a_partition() {
+fn the_member_states_agree_two_seconds_after_the_views_whatever_the_length_of_a_partition() {
     for (length, side) in [(1, 4), (3, 1), (3, 4), (8, 4), (20, 4), (60, 4), (60, 1), (400, 4)] {
         let mut net = filled(8, Config::lan(), length);
         net.lose(move |from, to, _| (from < side) != (to < side));

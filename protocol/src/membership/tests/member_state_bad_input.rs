@@ -109,7 +109,7 @@ fn a_list_ends_at_the_second_delta_for_one_member() {
 }
 
 #[test]
-fn a_list_ends_after_max_members_maps() {
+fn a_list_ends_after_max_members_member_states() {
     for (others, expected) in [(2, (5, 0)), (3, (0, 1))] {
         let mut one = SingleNode::with_members(Config { max_members: 3, ..quiet() }, 2);
         announce(&mut one, 1, Some(RUN));

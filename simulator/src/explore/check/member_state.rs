@@ -77,8 +77,9 @@ impl Check for MemberStates {
 /// Returns a copy that differs from the map of its owner. Processes in Go's format have no maps,
 /// and show no restarts.
 pub(crate) fn outdated_copy<W: Watch>(world: &World<W>) -> Option<String> {
-    let has_maps = |process: &&Process| process.config().wire_format != WireFormat::Hashicorp;
-    let processes = || world.processes().iter().filter(has_maps);
+    let has_member_states =
+        |process: &&Process| process.config().wire_format != WireFormat::Hashicorp;
+    let processes = || world.processes().iter().filter(has_member_states);
     for owner in processes() {
         let machine = owner.machine().filter(|_| owner.is_member());
         let written = machine.map(|machine| machine.member_state(&owner.name)).unwrap_or_default();

@@ -427,7 +427,7 @@ fn a_death_without_verification_is_found() {
 
 /// Lets n2 set a key and delete it again, and then crash. `change` gets each map that n1 reports of
 /// n2, and the first one.
-fn with_reported_maps(
+fn with_reported_member_states(
     change: fn(&MemberState, &MemberState) -> Option<MemberState>,
 ) -> Option<&'static str> {
     let mut first = None;
@@ -450,14 +450,14 @@ fn with_reported_maps(
 
 #[test]
 fn a_deleted_key_that_returns_and_a_map_that_stays_are_found() {
-    assert_eq!(with_reported_maps(|state, _| Some(state.clone())), None);
+    assert_eq!(with_reported_member_states(|state, _| Some(state.clone())), None);
     let goes_back = |state: &MemberState, first: &MemberState| {
         Some(if state.version() == 3 { first } else { state }.clone())
     };
-    assert_eq!(with_reported_maps(goes_back), Some("member state"));
+    assert_eq!(with_reported_member_states(goes_back), Some("member state"));
     let stays =
         |state: &MemberState, _: &MemberState| Some(state.clone()).filter(|it| !it.is_empty());
-    assert_eq!(with_reported_maps(stays), Some("member state"));
+    assert_eq!(with_reported_member_states(stays), Some("member state"));
 }
 
 #[test]
