@@ -387,7 +387,8 @@ mod tests {
         let text = format!("[\r\n  \"{KEY}\"\r\n]\r\n\r\n");
         assert_eq!(load_text(format!("\u{feff}{text}")).unwrap().keys, [key]);
         for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-            let encoded: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect();
+            let encoded: Vec<u8> =
+                format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect();
             let error = load_text(encoded).unwrap_err();
             assert!(error.to_string().ends_with("save it as UTF-8"), "{error}");
         }
