@@ -287,7 +287,7 @@ fn unpadded_len(content: &[u8]) -> Option<usize> {
     let len = content.len().checked_sub(padding)?;
 
     // Be strict, because an attacker can relabel a version 1 message as version 0.
-    let whole_blocks = content.len() % BLOCK == 0;
+    let whole_blocks = content.len().is_multiple_of(BLOCK);
     let uniform = content[len..].iter().all(|&byte| usize::from(byte) == padding);
     let is_valid = whole_blocks && (1..=BLOCK).contains(&padding) && uniform;
     is_valid.then_some(len)
@@ -367,7 +367,10 @@ mod tests {
         for len in 0..50 {
             assert_eq!(Version::V1.overhead(len), 29);
             let overhead = Version::V0.overhead(len);
-            assert!((30..=45).contains(&overhead) && (len + overhead - 29) % 16 == 0, "{len}");
+            assert!(
+                (30..=45).contains(&overhead) && (len + overhead - 29).is_multiple_of(16),
+                "{len}"
+            );
         }
         assert_eq!((Version::V0.max_overhead(), Version::V1.max_overhead()), (45, 29));
         assert_eq!((Version::V0.overhead(16), Version::V0.overhead(15)), (45, 30));

@@ -165,7 +165,7 @@ impl SecretKey {
     /// Fails if the text is not hexadecimal, or does not encode 16, 24 or 32 bytes.
     pub fn from_hex(text: &str) -> Result<Self, KeyError> {
         let digits = text.trim_ascii().as_bytes();
-        if digits.len() % 2 != 0 {
+        if !digits.len().is_multiple_of(2) {
             return Err(KeyError::NotHex);
         }
 

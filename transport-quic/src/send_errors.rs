@@ -67,10 +67,10 @@ impl SendErrors {
         }
 
         let peer = canonical_addr(to);
-        if exceeds_mtu(&error) {
-            if let Some(more) = self.warnings.allow() {
-                tracing::warn!(target: "memberlist", %peer, more, "{MtuTooSmall}");
-            }
+        if exceeds_mtu(&error)
+            && let Some(more) = self.warnings.allow()
+        {
+            tracing::warn!(target: "memberlist", %peer, more, "{MtuTooSmall}");
         }
 
         let mut refusals = lock(&self.refusals);

@@ -68,10 +68,10 @@ impl Trust {
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if let Self::Until(rejected) = self {
-            if rejected.as_mut().poll(cx).is_pending() {
-                return Ok(());
-            }
+        if let Self::Until(rejected) = self
+            && rejected.as_mut().poll(cx).is_pending()
+        {
+            return Ok(());
         }
 
         *self = Self::Ended;

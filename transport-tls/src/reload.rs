@@ -294,10 +294,10 @@ impl Reloader {
     fn record(&self, result: Result<Reload, TlsError>) -> Result<Reload, TlsError> {
         let error = result.as_ref().err().map(ToString::to_string);
         let last_error = std::mem::replace(&mut lock(&self.0.state).reload_error, error.clone());
-        if let Some(error) = error {
-            if !repeats_read_error(&result, last_error) {
-                warn!(target: "memberlist", "certificates not reloaded, keeping the current ones: {error}");
-            }
+        if let Some(error) = error
+            && !repeats_read_error(&result, last_error)
+        {
+            warn!(target: "memberlist", "certificates not reloaded, keeping the current ones: {error}");
         }
         result
     }

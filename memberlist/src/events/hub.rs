@@ -162,10 +162,10 @@ impl Hub {
 impl HubState {
     /// Returns `false` if a subscriber's queue was full.
     fn publish(&mut self, notice: &Notice, drops: &Counters) -> bool {
-        if let Notice::Event(event) = notice {
-            if let Some(name) = self.view.apply(event) {
-                self.followers.mark(name);
-            }
+        if let Notice::Event(event) = notice
+            && let Some(name) = self.view.apply(event)
+        {
+            self.followers.mark(name);
         }
         let mut all_had_room = true;
         self.subscribers.retain(|queue| {

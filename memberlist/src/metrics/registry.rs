@@ -165,10 +165,10 @@ impl CounterSeries {
 
         // Most counters rarely change. Incrementing by zero is cheaper than registering again, and
         // keeps them in the exporter, so that alerts see their first increase.
-        if increase > 0 {
-            if let Some(handle) = name.renew(registry) {
-                self.handle = handle;
-            }
+        if increase > 0
+            && let Some(handle) = name.renew(registry)
+        {
+            self.handle = handle;
         }
         self.handle.increment(increase);
     }

@@ -95,7 +95,7 @@ impl Scenario {
             rng,
             settings: &settings,
             focus: Vec::new(),
-            may_force: seed % 2 == 0,
+            may_force: seed.is_multiple_of(2),
             next_slot,
             steps: Vec::new(),
         };

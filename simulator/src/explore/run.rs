@@ -219,7 +219,7 @@ impl Run<'_> {
                 break;
             }
             self.join_isolated();
-            if seconds % 10 == 0 {
+            if seconds.is_multiple_of(10) {
                 self.world.note(&what);
                 self.join_islands();
             }

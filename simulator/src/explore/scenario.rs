@@ -247,7 +247,7 @@ impl Scenario {
 
     /// Returns the name of a process's zone, or an empty text if it names none.
     fn zone_of(&self, id: ProcessId) -> String {
-        let is_named = self.seed % 2 == 0 || id % 30 != 29;
+        let is_named = self.seed.is_multiple_of(2) || id % 30 != 29;
         if self.zones && is_named {
             format!("zone-{}", self.zone_number(id))
         } else {
@@ -276,7 +276,7 @@ impl Scenario {
         }
         config.zone = self.zone_of(id);
         config.wire_format = match self.wire {
-            WireFormat::Mixed if (id + life) % 2 == 0 => WireFormat::Hashicorp,
+            WireFormat::Mixed if (id + life).is_multiple_of(2) => WireFormat::Hashicorp,
             wire => wire,
         };
         config

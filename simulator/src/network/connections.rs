@@ -62,13 +62,13 @@ impl Network {
         let is_blocked = self.is_blocked(from, to);
         let pair = (from.min(to), from.max(to));
         let Some(connections) = &mut self.connections else { return Some(now) };
-        if let Some(connection) = connections.open.get_mut(&pair) {
-            if now < connection.used_at + IDLE_TIMEOUT {
-                if !is_blocked {
-                    connection.used_at = now;
-                }
-                return Some(connection.ready_at.max(now));
+        if let Some(connection) = connections.open.get_mut(&pair)
+            && now < connection.used_at + IDLE_TIMEOUT
+        {
+            if !is_blocked {
+                connection.used_at = now;
             }
+            return Some(connection.ready_at.max(now));
         }
         if is_blocked || self.is_blocked(to, from) {
             return None;

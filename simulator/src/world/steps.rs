@@ -41,12 +41,12 @@ impl<W: Watch> World<W> {
             Event::Served { process, life, peer, state, departure } => {
                 let now = self.instant();
                 let target = &mut self.processes[process as usize];
-                if target.life == life {
-                    if let Some(machine) = target.machine.as_mut() {
-                        machine.finish_push_pull(peer, Some(*state), now);
-                        self.depart(process, *departure);
-                        self.drain(process);
-                    }
+                if target.life == life
+                    && let Some(machine) = target.machine.as_mut()
+                {
+                    machine.finish_push_pull(peer, Some(*state), now);
+                    self.depart(process, *departure);
+                    self.drain(process);
                 }
             }
             Event::Arrive { process, life, arrival } => {

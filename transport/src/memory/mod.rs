@@ -322,10 +322,10 @@ impl MemoryNetwork {
     /// Frees the address, unless another endpoint has bound it since.
     fn remove(&self, endpoint: &Arc<Endpoint>) {
         let mut table = self.table();
-        if let Entry::Occupied(place) = table.endpoints.entry(endpoint.addr) {
-            if Arc::ptr_eq(place.get(), endpoint) {
-                place.remove();
-            }
+        if let Entry::Occupied(place) = table.endpoints.entry(endpoint.addr)
+            && Arc::ptr_eq(place.get(), endpoint)
+        {
+            place.remove();
         }
     }
 

@@ -66,10 +66,10 @@ impl KeyManager<'_> {
                     "by this node's estimate, the cluster has used half of the 2^32 messages for which its key is safe; \
                     rotate the key (`keys rotate`)");
             }
-            if let Some(reason) = status.overdue {
-                if may_warn(&mut overdue_at) {
-                    warn!("the key rotation is overdue: {}", Shown(&reason));
-                }
+            if let Some(reason) = status.overdue
+                && may_warn(&mut overdue_at)
+            {
+                warn!("the key rotation is overdue: {}", Shown(&reason));
             }
 
             if Instant::now() >= save_at {

@@ -34,10 +34,10 @@ impl GivenUp {
 
         // When full, move the evicted member's keys to this entry, so that a rotation still never
         // ends on one of them.
-        if self.0.len() >= MAX_NAMES {
-            if let Some((_, keys)) = self.0.pop_first() {
-                all.extend(keys);
-            }
+        if self.0.len() >= MAX_NAMES
+            && let Some((_, keys)) = self.0.pop_first()
+        {
+            all.extend(keys);
         }
         self.0.insert(member.clone(), all);
         has_changed

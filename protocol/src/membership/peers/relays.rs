@@ -51,10 +51,10 @@ impl Selector<'_> {
         let (mut chosen, near): (Vec<usize>, Vec<usize>) =
             near.into_iter().partition(|at| theirs.contains(at));
         let connected = chosen.len();
-        if chosen.is_empty() {
-            if let Some(first) = theirs.first() {
-                chosen.push(*first);
-            }
+        if chosen.is_empty()
+            && let Some(first) = theirs.first()
+        {
+            chosen.push(*first);
         }
         chosen.extend(near);
         if spares_handshakes {

@@ -327,7 +327,7 @@ fn the_same_seed_and_calls_give_the_same_bytes() {
         let mut draws = 0u32;
         net.lose(move |_, _, _| {
             draws += 1;
-            draws % 7 == 0
+            draws.is_multiple_of(7)
         });
         for i in 1..12 {
             join(&mut net, i, i / 2);

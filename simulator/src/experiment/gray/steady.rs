@@ -27,7 +27,7 @@ impl Sickness {
         match self {
             Self::LossIn if second == 0 => cluster.set_links(&others, &[sick], lossy),
             Self::LossOut if second == 0 => cluster.set_links(&[sick], &others, lossy),
-            Self::Flapping(period) if second % period == 0 => {
+            Self::Flapping(period) if second.is_multiple_of(period) => {
                 cluster.world.network.partition(&[sick], &others);
             }
             Self::Flapping(period) if second % period == period / 2 => cluster.world.network.heal(),

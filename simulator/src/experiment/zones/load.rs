@@ -202,10 +202,11 @@ pub(super) fn run(runs: usize, effort: &mut Effort<'_>) -> Report {
         let total = |has_zones| {
             let mut total = Total::default();
             for (job, outcome) in jobs.iter().zip(&outcomes) {
-                if job.case == at && job.has_zones == has_zones {
-                    if let Some(outcome) = outcome {
-                        total.add(outcome);
-                    }
+                if job.case == at
+                    && job.has_zones == has_zones
+                    && let Some(outcome) = outcome
+                {
+                    total.add(outcome);
                 }
             }
             total
