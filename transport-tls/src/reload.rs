@@ -353,7 +353,7 @@ impl Reloader {
     /// Warns, at most once an hour, if the certificate is invalid or expires soon. Transports call
     /// this periodically.
     ///
-    /// The first call after a load also warns of revocation lists of unknown CAs, or without a file.
+    /// The first call after a load also warns of revocation lists that lack a CA or a file.
     pub fn log_warnings(&self) {
         let Some(own) = self.current().and_then(|tls| tls.own) else { return };
 
