@@ -77,6 +77,7 @@ impl Driver {
             join_failure: self.shared.hub.join_failure(),
             drops: self.shared.context.drops.snapshot(),
             messages_delayed: self.shared.reliable.delayed(),
+            requests_abandoned: self.shared.handler.abandoned(),
             commands: self.commands.len(),
             messages: self.deliveries.queued(),
             events: self.shared.hub.waiting_events(),

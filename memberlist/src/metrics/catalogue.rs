@@ -197,6 +197,10 @@ pub(super) const ROWS: &[Row] = &[
         vec![Series::new(&[], |s| s.messages_delayed)]
     })
     .help("reliable messages that had no receipt after stream_timeout"),
+    counter_list("memberlist.requests.abandoned", &[], || {
+        vec![Series::new(&[], |s| s.requests_abandoned)]
+    })
+    .help("incoming requests whose callers timed out or cancelled before the response"),
     // ---- traffic
     counter_list("memberlist.packets", &["kind", "direction"], || {
         by_packet_kind(|traffic| traffic.packets)

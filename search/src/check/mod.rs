@@ -94,6 +94,9 @@ pub(crate) enum Promise {
     SettledHasMemberStates,
     /// A request, or a reliable message or broadcast in the native format, never arrives twice.
     AtMostOnce,
+    /// In the native format, `shutdown` after a leave returns only once a reading application has
+    /// all reliable messages, or its time limit has passed.
+    AcknowledgedIsRead,
     /// `Ok` means delivered, and the answer and `may_be_delivered` of a request are right.
     ResultIsTrue,
     /// Each call ends, and a request within its timeout.

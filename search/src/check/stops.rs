@@ -1,11 +1,12 @@
-//! The promises about requests from and to a process that leaves on an ordinary day.
+//! The promises about calls from and to a process that leaves.
 
 use std::time::Duration;
 
 use super::calls::Call;
 use super::limits::transfer;
 use super::{Promise, World};
-use crate::scenario::{CallKind, LEAVE_TIMEOUT};
+use crate::scenario::{CallKind, LEAVE_TIMEOUT, SLOW_READ_TIME};
+use crate::world::Process;
 
 /// The time in which QUIC repeats the lost first packet of a handshake.
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(1);
@@ -37,6 +38,19 @@ pub(super) fn broken_promise(
 
     let was_queued = call.began + time_on_wire(world, call) < shutdown_at;
     (was_queued && may_be_delivered).then_some(Promise::QueuedRequestIsRepeatable)
+}
+
+/// Returns whether a message that is read only now should have been read before its receiver
+/// exited. The search keeps reading after an exit, whereas a real process couldn't.
+pub(super) fn is_lost_at_exit(world: &World, call: &Call, receiver: &Process) -> bool {
+    let Some((began, exited)) = receiver.shutdown_at.get().zip(receiver.exited_at.get()) else {
+        return false;
+    };
+    let since_stop = world.last(world.now() - began + SLOW_READ_TIME * 10);
+    call.kind == CallKind::Message
+        && world.scenario.settings.is_native()
+        && exited < began + LEAVE_TIMEOUT / 2
+        && !world.scenario.is_stalled(receiver.slot, &since_stop)
 }
 
 /// Returns the time that a request may need to reach the queue.

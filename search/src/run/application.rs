@@ -102,7 +102,9 @@ async fn read_messages(world: Rc<World>, process: Rc<Process>, mut messages: Mes
         if !broadcasts::receive(&world, &process, &message.payload) {
             calls::receive(&world, &process, &message.payload);
         }
-        if world.scenario.reads_slowly(process.slot, &world.last(Duration::ZERO)) {
+        // A slow reader at each leave gives `shutdown` a backlog to wait for.
+        let is_leaving = process.has_left() && process.exited_at.get().is_none();
+        if is_leaving || world.scenario.reads_slowly(process.slot, &world.last(Duration::ZERO)) {
             sleep(SLOW_READ_TIME).await;
         }
         wait_while_stalled(&world, &process).await;

@@ -61,6 +61,7 @@ impl World {
             started: self.now(),
             stopped: Cell::new(None),
             shutdown_at: Cell::new(None),
+            exited_at: Cell::new(None),
             trouble: RefCell::default(),
             last_heavy_write: Cell::new(None),
             is_established: Cell::new(is_established),
@@ -105,6 +106,7 @@ impl World {
             if self.plant != Some(Plant::NoShutdown) {
                 node.shutdown().await;
             }
+            process.exited_at.set(Some(self.now()));
         }
         match how {
             _ if self.plant == Some(Plant::Survival) && how == Ending::Crash => return,

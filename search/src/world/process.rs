@@ -29,6 +29,8 @@ pub(crate) struct Process {
     pub(crate) stopped: Cell<Option<(Duration, Ending)>>,
     /// When the process called `shutdown` after its leave.
     pub(crate) shutdown_at: Cell<Option<Duration>>,
+    /// When the process exited after its leave.
+    pub(crate) exited_at: Cell<Option<Duration>>,
     /// The last result of `health`, unless it was healthy.
     pub(crate) trouble: RefCell<Option<String>>,
     /// When the application last wrote a value that is not small, or wrote at a high rate.

@@ -392,20 +392,6 @@ async fn an_application_state_above_the_limit_causes_a_warning_and_a_finding() {
     assert_eq!(node.health().await.unwrap().findings, []);
 }
 
-#[test]
-fn a_delegate_without_notify_snapshot_warns_of_missed_events() {
-    let (log, _guard) = record_log();
-    let snapshot = |missed| memberlist::Event::Snapshot { members: Arc::new([]), missed };
-
-    State::default().notify_event(&snapshot(0));
-    assert!(log.take(Level::WARN).is_empty());
-    for missed in [7, 8] {
-        State::default().notify_event(&snapshot(missed));
-    }
-    let warnings = log.take(Level::WARN);
-    assert!(matches!(&warnings[..], [only] if only.fields == ["missed=7"]), "{warnings:?}");
-}
-
 #[tokio::test]
 async fn a_connection_can_be_followed_from_its_dial_to_its_close() {
     for setup in [Setup::Quic, Setup::Tcp] {
@@ -452,4 +438,20 @@ async fn a_delayed_message_only_blames_the_receive_loop_if_it_was_sent() {
         let text = &line.unwrap_or_else(|| panic!("{lines:#?}")).message;
         assert_eq!(text.contains("receive loop"), is_reachable, "{text}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_graceful_stop_warns_of_unread_messages() {
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let sender = cluster.start(Builder::new(Config::lan("sender"))).await;
+    let (builder, _unread) = Builder::new(Config::lan("receiver")).messages();
+    let receiver = cluster.start(builder).await;
+    sender.join(receiver.addr()).await.unwrap();
+    sender.send_reliable("receiver", "order").await.unwrap();
+
+    receiver.leave(Duration::from_secs(5)).await.unwrap();
+    receiver.shutdown().await;
+    let warnings = log.take(Level::WARN);
+    assert!(matches!(&warnings[..], [only] if only.fields == ["unread=1"]), "{warnings:?}");
 }

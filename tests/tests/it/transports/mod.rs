@@ -13,5 +13,5 @@ mod quic;
 mod quic_congestion;
 mod quic_hosts;
 mod quic_keys;
-mod quic_links;
+pub(crate) mod quic_links;
 mod wrapper;

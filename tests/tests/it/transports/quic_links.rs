@@ -22,13 +22,13 @@ use tokio::time::{sleep, timeout};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-pub(super) fn cluster() -> Cluster {
+pub(crate) fn cluster() -> Cluster {
     let cluster = Cluster::at(Setup::QuicWithKeys, addr(0).ip());
     set_round_trip(&cluster, Duration::from_millis(20));
     cluster
 }
 
-pub(super) fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
+pub(crate) fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
     let link = LinkConfig { delay: round_trip / 2, ..LinkConfig::default() };
     cluster.network().set_default_link(link);
 }
@@ -37,7 +37,7 @@ pub(super) fn lossy_wan() -> LinkConfig {
     LinkConfig { delay: Duration::from_millis(75), loss: 0.01, ..LinkConfig::default() }
 }
 
-pub(super) fn bind(cluster: &Cluster, number: usize) -> QuicTransport {
+pub(crate) fn bind(cluster: &Cluster, number: usize) -> QuicTransport {
     bind_with(cluster, number, CongestionControl::default())
 }
 

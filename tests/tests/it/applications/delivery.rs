@@ -1,0 +1,378 @@
+//! What a call reports as delivered arrives, and overload only slows a node. Each test runs in
+//! virtual time with default settings, on a LAN and over QUIC with WAN delays.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use memberlist::protocol::Finding;
+use memberlist::{Builder, Config, Delegate, LeaveError, Member, Messages};
+use memberlist_tests::cluster::addr;
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, TestNode};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::applications::requests::noise;
+use crate::transports::quic_links;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Site {
+    cluster: Cluster,
+    is_wan: bool,
+}
+
+impl Site {
+    fn lan() -> Self {
+        let cluster = Cluster::in_memory(1);
+        quic_links::set_round_trip(&cluster, 2 * MS);
+        Self { cluster, is_wan: false }
+    }
+
+    fn both() -> [Self; 2] {
+        let cluster = quic_links::cluster();
+        quic_links::set_round_trip(&cluster, 150 * MS);
+        [Self::lan(), Self { cluster, is_wan: true }]
+    }
+
+    fn builder(&self, number: usize) -> Builder {
+        let name = format!("n{number}");
+        Builder::new(if self.is_wan { Config::wan(name) } else { Config::lan(name) })
+    }
+
+    async fn start(&self, number: usize, builder: Builder) -> TestNode {
+        if !self.is_wan {
+            return self.cluster.start_at(addr(number), builder).await;
+        }
+        let transport = quic_links::bind(&self.cluster, number);
+        self.cluster.start_over(Inner::Quic(transport), builder).await
+    }
+
+    /// Starts a cluster of three, whose first member has this builder.
+    async fn three(&self, first: Builder) -> [TestNode; 3] {
+        let nodes = [
+            self.start(0, first).await,
+            self.start(1, self.builder(1)).await,
+            self.start(2, self.builder(2)).await,
+        ];
+        for node in &nodes[1..] {
+            node.join(addr(0)).await.unwrap();
+        }
+        sleep(5 * SECOND).await;
+        nodes
+    }
+
+    async fn three_with_inbox(&self) -> ([TestNode; 3], Messages) {
+        let (builder, messages) = self.builder(0).messages();
+        (self.three(builder).await, messages)
+    }
+
+    /// The first member needs `work` for each request, and handles one at a time.
+    async fn three_with_handler(&self, work: Duration) -> [TestNode; 3] {
+        let (builder, mut requests) = self.builder(0).requests();
+        tokio::spawn(async move {
+            while let Some(request) = requests.next().await {
+                sleep(work).await;
+                request.respond("done");
+            }
+        });
+        self.three(builder).await
+    }
+
+    async fn start_with_seeds(&self, number: usize, seeds: &[usize]) -> TestNode {
+        let mut builder = self.builder(number);
+        builder.config().seeds = seeds.iter().map(|seed| addr(*seed).to_string()).collect();
+        self.start(number, builder).await
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    reliable: AtomicUsize,
+    others: AtomicUsize,
+}
+
+/// Reads and counts messages, taking `work` for each.
+fn read(mut messages: Messages, work: Duration) -> Arc<Counts> {
+    let counts = Arc::<Counts>::default();
+    let shared = Arc::clone(&counts);
+    tokio::spawn(async move {
+        while let Some(message) = messages.next().await {
+            if message.reliable { &shared.reliable } else { &shared.others }.fetch_add(1, Relaxed);
+            sleep(work).await;
+        }
+    });
+    counts
+}
+
+/// Starts `count` requests to the first member evenly over `time`, and returns which succeed.
+async fn ask_evenly(node: &TestNode, count: u32, time: Duration, timeout: Duration) -> Vec<bool> {
+    let began = Instant::now();
+    let mut calls = Vec::new();
+    for number in 0..count {
+        sleep_until(began + time * number / count).await;
+        let node = node.clone();
+        calls.push(tokio::spawn(async move { node.request("n0", "", timeout).await.is_ok() }));
+    }
+    try_join_all(calls).await.unwrap()
+}
+
+fn successes(results: &[bool]) -> usize {
+    results.iter().filter(|is_ok| **is_ok).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overloaded_handler_keeps_most_of_its_capacity() {
+    for (percent, timeout) in [(105, 100 * MS), (120, SECOND), (500, SECOND), (300, 30 * SECOND)] {
+        for site in Site::both().into_iter().filter(|site| !site.is_wan || timeout >= SECOND) {
+            let work = (timeout / 20).max(10 * MS);
+            let nodes = site.three_with_handler(work).await;
+
+            // The second half begins after the queue has grown to the timeout.
+            let results = ask_evenly(&nodes[1], 6 * percent, work * 600, timeout).await;
+            let succeeded = successes(&results[results.len() / 2..]);
+            assert!(succeeded >= 255, "{succeeded} of 300 at {percent} %, WAN: {}", site.is_wan);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_within_its_timeout_completes() {
+    for site in Site::both() {
+        let nodes = site.three_with_handler(10 * MS).await;
+        let results = ask_evenly(&nodes[1], 1500, Duration::ZERO, 20 * SECOND).await;
+        assert_eq!(successes(&results), 1500);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_requests_starves_no_other_caller() {
+    for site in Site::both() {
+        let nodes = site.three_with_handler(50 * MS).await;
+        let (_, modest) = tokio::join!(
+            ask_evenly(&nodes[1], 1200, 30 * SECOND, SECOND),
+            ask_evenly(&nodes[2], 97, 30 * SECOND, SECOND),
+        );
+        // The handler can serve 46 % of all requests.
+        assert!(successes(&modest) >= 25, "{} of 97", successes(&modest));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_reader_rejects_reliable_messages_and_drops_no_broadcasts() {
+    for site in Site::both() {
+        let nodes = site.three(site.builder(0)).await;
+        let error = nodes[1].send_reliable("n0", "order").await.unwrap_err();
+        assert!(error.to_string().contains("does not accept messages"), "{error}");
+
+        nodes[1].broadcast("news").await.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(nodes[0].drops().messages, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_reliable_messages_displaces_no_broadcast() {
+    for site in Site::both() {
+        let (nodes, messages) = site.three_with_inbox().await;
+        let counts = read(messages, 25 * MS);
+        let backlog = try_join_all((0..2000).map(|_| nodes[1].send_reliable("n0", "row")));
+        let broadcasts = async {
+            for _ in 0..100 {
+                sleep(100 * MS).await;
+                nodes[2].broadcast("invalidate").await.unwrap();
+            }
+        };
+        tokio::join!(backlog, broadcasts).0.unwrap();
+
+        sleep(60 * SECOND).await;
+        assert_eq!((counts.reliable.load(Relaxed), counts.others.load(Relaxed)), (2000, 100));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_graceful_stop_loses_no_acknowledged_message() {
+    for site in Site::both() {
+        let (nodes, messages) = site.three_with_inbox().await;
+        let counts = read(messages, 3 * MS);
+        // These exceed the queue, so some are still waiting at the stop.
+        let sending = join_all((0..3000).map(|_| nodes[1].send_reliable("n0", "order")));
+        let stopping = async {
+            sleep(SECOND).await;
+            nodes[0].leave(10 * SECOND).await.unwrap();
+            nodes[0].shutdown().await;
+            counts.reliable.load(Relaxed)
+        };
+
+        let (results, read_at_exit) = tokio::join!(sending, stopping);
+        let acknowledged = results.iter().filter(|sent| sent.is_ok()).count();
+        assert!((1024..3000).contains(&acknowledged), "{acknowledged}");
+        assert_eq!(read_at_exit, acknowledged);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_waits_for_no_absent_reader_and_for_a_slow_one_only_until_the_limit() {
+    for (is_read, expected) in [(false, 0), (true, 2)] {
+        let site = Site::lan();
+        let (nodes, messages) = site.three_with_inbox().await;
+        try_join_all((0..500).map(|_| nodes[1].send_reliable("n0", "order"))).await.unwrap();
+        let _unread = if is_read { Err(read(messages, 100 * MS)) } else { Ok(messages) };
+        nodes[0].leave(4 * SECOND).await.unwrap();
+
+        let began = Instant::now();
+        nodes[0].shutdown().await;
+        let took = began.elapsed();
+        assert!((SECOND * expected..SECOND * expected + 50 * MS).contains(&took), "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broadcast_before_the_join_survives_an_immediate_leave() {
+    for site in Site::both() {
+        let (_nodes, messages) = site.three_with_inbox().await;
+        let counts = read(messages, Duration::ZERO);
+        let short = site.start_with_seeds(3, &[0]).await;
+        short.broadcast("deploy").await.unwrap();
+        short.leave(5 * SECOND).await.unwrap();
+        short.shutdown().await;
+
+        sleep(10 * SECOND).await;
+        assert_eq!(counts.others.load(Relaxed), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_reports_broadcasts_that_a_failed_join_has_stranded() {
+    for (seeds, broadcasts, is_error) in [
+        (&[9][..], true, true),
+        (&[0, 9], true, true),
+        (&[9], false, false),
+        (&[0], true, false),
+        (&[], true, false),
+    ] {
+        for site in Site::both() {
+            let node = site.start_with_seeds(0, seeds).await;
+            if broadcasts {
+                node.broadcast("deploy").await.unwrap();
+            }
+
+            let began = Instant::now();
+            let left = node.leave(60 * SECOND).await;
+            let timeout = 60 * SECOND;
+            let expected = is_error.then_some(LeaveError::BroadcastsUnsent { unsent: 1, timeout });
+            assert_eq!(left.err(), expected, "{seeds:?}, WAN: {}", site.is_wan);
+            assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_member_to_leave_has_no_unsent_broadcasts() {
+    let site = Site::lan();
+    let seed = site.start(0, site.builder(0)).await;
+    let last = site.start_with_seeds(1, &[0]).await;
+    sleep(5 * SECOND).await;
+    for node in [seed, last] {
+        node.broadcast("goodbye").await.unwrap();
+        node.leave(5 * SECOND).await.unwrap();
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_graceful_stop_finishes_an_earlier_send() {
+    for site in Site::both() {
+        let (nodes, messages) = site.three_with_inbox().await;
+        let counts = read(messages, Duration::ZERO);
+        nodes[1].leave(5 * SECOND).await.unwrap();
+
+        let sending = nodes[1].send_reliable("n0", noise(0, 3000));
+        tokio::join!(biased; sending, nodes[1].shutdown()).0.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(counts.reliable.load(Relaxed), 1);
+    }
+}
+
+/// Tracks the members as a delegate that was ported from Go does.
+#[derive(Default)]
+struct Roster(Mutex<BTreeSet<String>>);
+
+impl Delegate for Roster {
+    fn notify_join(&self, member: &Member) {
+        assert!(self.0.lock().unwrap().insert(member.name().to_owned()));
+    }
+
+    fn notify_leave(&self, member: &Member) {
+        assert!(self.0.lock().unwrap().remove(member.name()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delegate_hears_of_each_member_although_its_queue_overflows() {
+    for site in Site::both() {
+        let _first = site.three(site.builder(0)).await;
+        let mut others = Vec::new();
+        for number in 3..12 {
+            others.push(site.start_with_seeds(number, &[0]).await);
+        }
+        sleep(10 * SECOND).await;
+
+        let roster = Arc::<Roster>::default();
+        let mut builder = site.builder(12).shared_delegate(roster.clone());
+        builder.config().event_capacity = 2;
+        let node = site.start(12, builder).await;
+        node.join(addr(0)).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(roster.0.lock().unwrap().len(), 13);
+
+        try_join_all(others.iter().map(|other| other.leave(5 * SECOND))).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(roster.0.lock().unwrap().len(), 4);
+        assert_eq!(node.drops().panicked, 0);
+    }
+}
+
+async fn reports_unread_messages(node: &TestNode) -> bool {
+    let health = node.health().await.unwrap();
+    let is_reported = health.findings.contains(&Finding::MessagesUnread);
+    assert_eq!(health.is_healthy(), !is_reported, "{health}");
+    is_reported
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_inbox_that_nobody_reads_is_unhealthy() {
+    for (count, is_full) in [(1000, false), (1100, true)] {
+        for site in Site::both() {
+            let (nodes, mut messages) = site.three_with_inbox().await;
+            let mut sends = JoinSet::new();
+            for node in vec![nodes[1].clone(); count] {
+                sends.spawn(async move { node.send_reliable("n0", "ask").await });
+            }
+            sleep(55 * SECOND).await;
+            assert!(!reports_unread_messages(&nodes[0]).await);
+            sleep(10 * SECOND).await;
+            assert_eq!(reports_unread_messages(&nodes[0]).await, is_full);
+
+            messages.next().await.unwrap();
+            assert!(!reports_unread_messages(&nodes[0]).await);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_messages_fill_an_inbox_before_its_slots_run_out() {
+    let site = Site::lan();
+    let (nodes, _unread) = site.three_with_inbox().await;
+    let mut sends = JoinSet::new();
+    for node in vec![nodes[1].clone(); 4] {
+        sends.spawn(async move { node.send_reliable("n0", vec![7; 20 << 20]).await });
+    }
+    sleep(65 * SECOND).await;
+    assert!(reports_unread_messages(&nodes[0]).await);
+}
