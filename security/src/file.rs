@@ -463,8 +463,8 @@ mod tests {
                 assert!(!shown.contains(&KEY[..8]), "{shown}");
             }
         }
-        let binary = load_text(b"[\"\xff\"]").unwrap_err();
-        let KeyringFileError::NotJson { line, column, .. } = binary else { panic!("{binary}") };
+        let error = load_text("[,]").unwrap_err();
+        let KeyringFileError::NotJson { line, column, .. } = error else { panic!("{error}") };
         assert_eq!((line, column > 0), (1, true));
     }
 

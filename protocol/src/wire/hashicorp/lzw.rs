@@ -1,8 +1,8 @@
 //! LZW as in Go's `compress/lzw`: least significant bit first, 8-bit literals, and 9 to 12-bit
 //! codes.
 //!
-//! weezl resets a full table slightly later than Go does, so the output differs from Go's for long
-//! content. Each side decodes the other's.
+//! weezl resets its table at other points than Go does, so the output differs from Go's above a few
+//! kilobytes. Each side decodes the other's.
 
 use weezl::{BitOrder, LzwStatus};
 

@@ -138,7 +138,7 @@ async fn each_failure_of_a_request_has_its_own_error(setup: Setup) {
     a.join(b.addr()).await.unwrap();
     agree(&[&a, &b]).await;
     assert_eq!(a.request("c", "", MAX_WAIT).await, Err(RequestError::NotAMember("c".into())));
-    let too_large = a.request("b", vec![0; 20 << 20], MAX_WAIT).await;
+    let too_large = a.request("b", vec![0; (20 << 20) + 1], MAX_WAIT).await;
     assert!(matches!(too_large, Err(RequestError::TooLarge { .. })));
     assert_eq!(b.request("a", "", MAX_WAIT).await, Err(RequestError::NoHandler));
 

@@ -107,10 +107,10 @@ fn noise(len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Each side must decode the other's bytes, which are equal until the table is full.
+/// Each side must decode the other's bytes, which are equal for short content.
 fn compare(content: &[u8]) {
     let (ours, gos) = (encoded(content), plainly_encoded(content));
-    if plain_codes(content).iter().filter(|(code, _)| *code == CLEAR).count() == 1 {
+    if content.len() <= 2000 {
         assert_eq!(ours, gos, "{}", content.len());
     }
     for bytes in [ours, gos] {

@@ -140,7 +140,7 @@ fn run_lzw(case: &Case) -> Outcome {
     lzw::Encoder::default().encode(&content, &mut ours);
     let mut again = Vec::new();
     lzw::decode(&ours, len, &mut again).map_err(|error| error.to_string())?;
-    // Long content fills the table, which we clear later than Go does.
+    // In long content, we clear the table at other points than Go does.
     let is_equivalent = bytes.len() > 5000 && again == content;
     let got =
         json!({ "hex": to_hex(if is_equivalent { &bytes } else { &ours }), "len": content.len() });
