@@ -16,7 +16,8 @@ use crate::x509::{Algorithms, Certificate, Signed};
 #[derive(Clone, Copy)]
 pub(crate) enum ListFile<'a> {
     None,
-    Read(Input<'a>),
+    /// The file, and the lists that were in force before this load.
+    Read(Input<'a>, Option<&'a Revocations>),
     /// The file with this name doesn't exist, so the lists that it had in `last` stay in force.
     Missing {
         name: &'a str,
@@ -66,13 +67,13 @@ impl Revocations {
         algorithms: Algorithms,
     ) -> Result<Self, TlsError> {
         let mut all = Self::new(algorithms);
-        all.add(ca.0, formats::bundled_revocation_lists(ca)?, trusted, known)?;
+        all.add(ca.0, formats::bundled_revocation_lists(ca)?, trusted, known, None)?;
         all.in_ca_file = all.lists.len();
 
         match file {
             ListFile::None => {}
-            ListFile::Read(crl) => {
-                all.add(crl.0, formats::revocation_lists(crl)?, trusted, known)?
+            ListFile::Read(crl, last) => {
+                all.add(crl.0, formats::revocation_lists(crl)?, trusted, known, last)?
             }
             ListFile::Missing { name, last } => all.keep(name, last, trusted),
         }
@@ -109,6 +110,7 @@ impl Revocations {
         lists: Vec<CertificateRevocationListDer<'static>>,
         trusted: &[Certificate<'_>],
         known: &[Certificate<'_>],
+        last: Option<&Self>,
     ) -> Result<(), TlsError> {
         for (index, der) in lists.into_iter().enumerate() {
             let what = format!("revocation list {} in {what}", index + 1);
@@ -144,9 +146,12 @@ impl Revocations {
             let keys = trusted.iter().map(|ca| ca.key);
             let signer =
                 keys.clone().find(|key| signed.is_signed_by(key, self.algorithms) == Some(true));
-            let trusted_keys = match signer {
-                Some(key) => vec![key.to_vec()],
-                None => keys.map(<[u8]>::to_vec).collect(),
+            let earlier = last.iter().flat_map(|last| &last.lists).find(|list| list.der == der);
+            let trusted_keys = match (signer, earlier) {
+                (Some(key), _) => vec![key.to_vec()],
+                // A list whose CA has been removed doesn't start to concern the new one.
+                (None, Some(earlier)) => earlier.trusted_keys.clone(),
+                (None, None) => keys.map(<[u8]>::to_vec).collect(),
             };
             self.lists.push(Arc::new(List { der, parsed, trusted_keys }));
         }

@@ -248,8 +248,8 @@ impl Keygen {
     }
 }
 
-/// Sets mode 0600 on a file that the shell has just created for `keygen > FILE`. A file with
-/// content keeps its mode, because its owner has chosen who reads it.
+/// Sets mode 0600 on an empty output file that all users can read. Any other file keeps its mode,
+/// because its owner has chosen who reads it, such as a service's group.
 #[cfg(unix)]
 fn make_output_private() -> std::io::Result<()> {
     use std::fs::{File, Permissions};
@@ -259,7 +259,7 @@ fn make_output_private() -> std::io::Result<()> {
     let output = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
     let metadata = output.metadata()?;
     let is_new_file = metadata.is_file() && metadata.len() == 0;
-    if is_new_file && metadata.permissions().mode() & 0o044 != 0 {
+    if is_new_file && metadata.permissions().mode() & 0o004 != 0 {
         output.set_permissions(Permissions::from_mode(0o600))?;
     }
     Ok(())

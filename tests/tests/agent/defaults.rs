@@ -102,7 +102,7 @@ fn keygen_makes_only_a_new_file_private() {
     let dir = TempDir::new("keygen");
     let path = dir.file("key");
     for (content, before, after) in
-        [("", 0o644, 0o600), ("", 0o640, 0o600), ("# old\n", 0o640, 0o640)]
+        [("", 0o644, 0o600), ("", 0o640, 0o640), ("# old\n", 0o644, 0o644)]
     {
         fs::write(&path, content).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();

@@ -146,6 +146,22 @@ async fn a_deleted_list_stays_in_force_and_is_reported_until_its_ca_is_removed()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_list_can_be_deleted_after_its_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let (old, new) = (Cert::root("old", DAY * 1000), Cert::root("new", DAY * 1000));
+    write_node(dir.path(), &old, 2);
+    fs::write(dir.path().join("ca.crl"), old.list(&[3])).unwrap();
+    let files = TlsFiles::in_dir(dir.path());
+    let (_node, reloader) = Node::start(files.load().unwrap());
+
+    write_node(dir.path(), &new, 2);
+    reloader.reload_files(&files).await.unwrap();
+    fs::remove_file(dir.path().join("ca.crl")).unwrap();
+    reloader.reload_files(&files).await.unwrap();
+    assert_eq!(reloader.status().unwrap().reload_error, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_list_in_the_ca_file_ends_with_its_removal_from_that_file() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Cert::root("CA", DAY * 1000);

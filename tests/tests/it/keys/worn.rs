@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use memberlist::memory::LinkConfig;
 use memberlist::{Config, Finding};
 use memberlist_tests::Cluster;
 use memberlist_tests::keys::{fingerprint, key};
@@ -136,4 +137,19 @@ async fn the_estimate_of_one_busy_member_does_not_make_it_unhealthy() {
     sleep(MINUTE).await;
     assert!(cluster.keys(2).status().primary_messages >= LIMIT);
     assert!(!is_reported_overused(&cluster, 2).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_without_responses_reports_no_overuse() {
+    let cluster = cluster_with([0, 0, 2 * LIMIT], |_| {}, |_, _| {}).await;
+    let [a, b, busy] = [0, 1, 2].map(|i| cluster.members[&i].addr());
+    let without_streams = LinkConfig { streams_ok: false, ..LinkConfig::default() };
+    for other in [a, b] {
+        cluster.network().set_link(busy, other, without_streams);
+    }
+    for _ in 0..25 {
+        sleep(MINUTE).await;
+        let health = cluster.members[&2].health().await.unwrap();
+        assert!(!health.findings.contains(&Finding::KeyOverused));
+    }
 }
