@@ -229,7 +229,7 @@ fn the_warning_for_a_skipped_flag_names_its_setting() {
     for (flag, setting) in [
         ("rotate_every", "`encryption.rotate_every`"),
         ("bind_name", "`transport.tls.bind_names`"),
-        ("verify_incoming", "in the table `encryption`"),
+        ("verify_incoming", "it belongs in another table"),
     ] {
         let file = serde_json::json!({ "agent": { flag: true } });
         serde_json::from_value::<memberlist::SettingsFile>(file).unwrap();

@@ -271,7 +271,8 @@ async fn a_peer_without_datagrams_is_refused() {
     let before = node.stats().handshakes_failed;
     let mut transport = quinn::TransportConfig::default();
     transport.datagram_receive_buffer_size(None);
-    let (_endpoint, connection) = connect(&ca, &node, transport).await;
+    let (endpoint, connection) = connect(&ca, &node, transport).await;
+    send_hello(&endpoint, &connection).await;
     let end = within("the refusal", connection.closed()).await;
     assert!(end.to_string().contains("datagrams"), "{end}");
     assert_eq!(node.stats().handshakes_failed, before + 1);
@@ -289,7 +290,8 @@ async fn one_port_cannot_evade_the_limit_of_its_source() {
     send_hello(&endpoint, &second).await;
     until("both are accepted", || node.connections().len() == 2).await;
 
-    let _third = dial().await;
+    let third = dial().await.unwrap();
+    send_hello(&endpoint, &third).await;
     until("the third is refused", || node.stats().connections_refused_over_limit == 1).await;
 }
 

@@ -50,9 +50,9 @@ async fn replayed_requests_about_keys_have_no_effect() {
     assert_eq!(held(&victim), [fingerprint(1)]);
 }
 
-/// An attacker without a key sends a member's reliable message again.
+/// An attacker without a key sends a member's reliable message again, and can't answer the challenge.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replayed_message_is_delivered_once() {
+async fn a_replayed_message_is_not_delivered() {
     let cluster = Cluster::new(Setup::Net);
     let (builder, mut messages) = Builder::new(encrypted("b", &[1])).messages();
     let b = cluster.start(builder).await;
@@ -61,9 +61,6 @@ async fn a_replayed_message_is_delivered_once() {
     for _ in 0..3 {
         play(&b, &stream).await;
     }
-    let message = messages.next().await.unwrap();
-    assert_eq!(message.origin.unwrap().as_str(), "a");
-    until("the copies are counted", || b.drops().repeated == 2).await;
     b.shutdown().await;
     assert_eq!(messages.next().await, None);
 }
