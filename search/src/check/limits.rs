@@ -28,14 +28,20 @@ impl Limits {
         Self { protocol, settings: settings.clone(), seed_retry_interval }
     }
 
-    fn shortest_suspicion(&self) -> Duration {
+    fn suspicion_among(&self, members: usize) -> Duration {
         let protocol = &self.protocol;
-        let scale = (self.settings.members as f64).log10().max(1.0);
+        let scale = (members as f64).log10().max(1.0);
         (protocol.probe_interval * protocol.suspicion_mult).mul_f64(scale)
     }
 
+    fn shortest_suspicion(&self) -> Duration {
+        self.suspicion_among(self.settings.members.max(self.protocol.suspicion_min_members))
+    }
+
     pub(super) fn longest_suspicion(&self) -> Duration {
-        self.shortest_suspicion() * self.protocol.suspicion_max_timeout_mult
+        let unconfirmed =
+            self.suspicion_among(self.settings.members) * self.protocol.suspicion_max_timeout_mult;
+        unconfirmed.max(self.shortest_suspicion())
     }
 
     pub(super) fn longest_probe(&self) -> Duration {

@@ -9,7 +9,7 @@ use memberlist::{Member, WireFormat};
 use super::limits::MINUTE;
 use super::sample::{Sample, View};
 use super::{Parties, Promise, health, report};
-use crate::scenario::{Ending, LEAVE_TIMEOUT, Reach};
+use crate::scenario::{Action, Effect, Ending, LEAVE_TIMEOUT, Preset, Reach, Step, WAN_OUTAGE};
 use crate::world::Process;
 
 /// How long a stopped process may stay in member lists, if a last survivor lists it.
@@ -75,6 +75,20 @@ fn check_removal(sample: &Sample<'_>, observer: &Process, member: &Member, at: D
         let detail = format!("{observer} lists {} as {}", removed.process, member.state);
         report(sample.world, Promise::NoWrongDeath, since, &detail);
     }
+    if !has_twin && follows_short_wan_outage(sample, at) {
+        let detail = format!("{observer} lists {} as {}", removed.process, member.state);
+        report(sample.world, Promise::WanOutageIsSurvived, at, &detail);
+    }
+}
+
+/// Returns whether the only recent event is a cut that the WAN preset promises to ride out.
+fn follows_short_wan_outage(sample: &Sample<'_>, at: Duration) -> bool {
+    let scenario = &sample.world.scenario;
+    let recently = at.saturating_sub(sample.limits.longest_suspicion())..=at;
+    let steps: Vec<_> = scenario.during(&recently).collect();
+    let is_cut = |step: &Step| matches!(step.action, Action::Link(it) if it.effect == Effect::Cut);
+    scenario.settings.preset == Preset::Wan
+        && matches!(steps[..], [only] if is_cut(only) && only.lasts <= WAN_OUTAGE)
 }
 
 fn check_stopped(sample: &Sample<'_>, observer: &View, stopped: &Process) {

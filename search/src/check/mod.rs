@@ -73,6 +73,8 @@ pub(crate) enum Promise {
     /// A node does not remove a member that was within its reach for the whole maximum suspicion
     /// timeout.
     NoWrongDeath,
+    /// With the WAN preset, a cut of up to 30 s in an otherwise calm cluster causes no death.
+    WanOutageIsSurvived,
     /// When a partition ends in an otherwise calm cluster, no node suspects a member that was on
     /// its own side. The partition must have lasted until the sides suspected each other.
     OwnSideStaysAlive,

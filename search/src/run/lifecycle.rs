@@ -26,6 +26,9 @@ impl World {
     ) {
         let settings = &self.scenario.settings;
         let mut config = settings.config(slot, &name);
+        if self.plant == Some(Plant::ShortSuspicion) {
+            config.protocol.suspicion_min_members = 0;
+        }
         config.encryption = settings.has_keys.then(|| self.encryption(slot, &name, earlier));
         let id = self.processes().len();
         let calls_join = settings.is_daily && id % 3 == 2;

@@ -332,7 +332,11 @@ impl Draw<'_> {
     /// After all other steps, the cluster splits in two.
     fn add_calm_partition(&mut self) {
         let at = self.start_when_calm();
-        let lasts = self.settings.protocol().probe_interval * self.rng.random_range(20..=60);
+        let intervals = self.rng.random_range(20..=60);
+        let lasts = match self.settings.preset {
+            super::Preset::Wan if intervals % 2 == 0 => super::WAN_OUTAGE,
+            _ => self.settings.protocol().probe_interval * intervals,
+        };
         // If the stride equals the number of zones, this cuts off one zone.
         let from: Slots = (0..self.settings.members).step_by(self.pick([2, 3])).collect();
         let fault = LinkFault { effect: Effect::Cut, from, to: from.others(), both_ways: true };

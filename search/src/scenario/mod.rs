@@ -29,6 +29,8 @@ const HEAVY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time limit of a leave.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest cut that causes no death with the WAN preset.
+pub(crate) const WAN_OUTAGE: Duration = Duration::from_secs(30);
 pub(crate) const SLOW_READ_TIME: Duration = Duration::from_millis(20);
 /// The time of the three edits that replace a join key.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(15);

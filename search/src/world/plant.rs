@@ -43,4 +43,6 @@ pub(crate) enum Plant {
     BadDay,
     /// A process of an ordinary day exits after its leave, without a shutdown.
     NoShutdown,
+    /// A small WAN cluster has the suspicion timeout that its size alone would give it.
+    ShortSuspicion,
 }

@@ -35,7 +35,14 @@ pub fn longest_probe(config: &Config) -> Duration {
 pub fn suspicion(config: &Config, n: usize) -> Duration {
     let longest =
         if config.lifeguard.dynamic_suspicion { config.suspicion_max_timeout_mult } else { 1 };
-    suspicion_timeout(config.suspicion_mult, n, config.probe_interval) * longest
+    let scaled = suspicion_timeout(config.suspicion_mult, n, config.probe_interval) * longest;
+    scaled.max(shortest_suspicion(config, n))
+}
+
+/// Returns the duration of a suspicion that enough members confirm.
+pub fn shortest_suspicion(config: &Config, n: usize) -> Duration {
+    let n = n.max(config.suspicion_min_members);
+    suspicion_timeout(config.suspicion_mult, n, config.probe_interval)
 }
 
 /// Returns the time after which no member lists a crashed or departed member as alive.
@@ -113,11 +120,7 @@ pub fn spread(config: &Config, members: usize, names: usize, delay: Duration) ->
 
 /// Returns the longest time for which a member verifies a reported death.
 pub fn verification(config: &Config, n: usize) -> Duration {
-    if config.verify_deaths {
-        suspicion_timeout(config.suspicion_mult, n, config.probe_interval) / 2
-    } else {
-        Duration::ZERO
-    }
+    if config.verify_deaths { shortest_suspicion(config, n) / 2 } else { Duration::ZERO }
 }
 
 /// The maximum number of hops of a broadcast.

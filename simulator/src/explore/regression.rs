@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use memberlist_protocol::membership::testing::{push_pull_interval, suspicion_timeout};
+use memberlist_protocol::membership::testing::push_pull_interval;
 
 use super::bounds;
 use super::check::Verdict;
@@ -25,8 +25,7 @@ pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
 /// one.
 pub(super) fn removal(scenario: &Scenario) -> Duration {
     let Scenario { config, nodes, .. } = scenario;
-    suspicion_timeout(config.suspicion_mult, *nodes, config.probe_interval)
-        + config.probe_interval * 10
+    bounds::shortest_suspicion(config, *nodes) + config.probe_interval * 10
 }
 
 /// Compares the times of a run with both bounds.

@@ -227,7 +227,7 @@ fn a_repeated_refutation_uses_the_format_of_the_suspicion() {
     let mut config = quiet();
     config.wire_format = WireFormat::Mixed;
     let mut one = SingleNode::with_members(config, 3);
-    one.machine.members.get_mut("n1").unwrap().set_reads_native(true);
+    one.machine.members.get_mut("n1").unwrap().set_reads_native(Some(true));
     one.receive(1, &[suspect("n0", 1, "n1")]);
     let suspicion = suspect("n0", 1, "n2");
     for dialect in [Dialect::Native, Dialect::Hashicorp] {

@@ -11,5 +11,7 @@ mod partitions;
 mod pause;
 mod restarts;
 mod reunions;
+mod small_clusters;
 mod steady;
 mod stress;
+mod timings;

@@ -13,7 +13,10 @@ pub async fn follow_api<T: Transport, F: Future<Output = io::Result<BTreeSet<Soc
         let answer = timeout(Duration::from_secs(10), list_instances()).await;
         let instances = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let instances = instances.inspect_err(|error| eprintln!("cannot list the seeds: {error}"));
-        let seeds: Vec<_> = instances.unwrap_or_default().into_iter().take(5).collect();
+        let all = Vec::from_iter(instances.unwrap_or_default());
+        let spread = (0..5).filter_map(|i| all.get(i * all.len().saturating_sub(1) / 4));
+        let mut seeds: Vec<_> = spread.copied().collect();
+        seeds.dedup();
         if !seeds.is_empty() && seeds != current {
             node.set_seeds(&seeds)?;
             current = seeds;

@@ -123,6 +123,19 @@ async fn nodes_form_a_cluster_when_the_api_recovers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_finds_its_region_while_the_others_are_unreachable() {
+    let cluster = Cluster::in_memory(1);
+    let api = Api::new(Answer::Instances((0..9).collect()));
+    let mut nodes = Vec::new();
+    for number in 6..9 {
+        nodes.push(start_alone(&cluster, number, |_| {}).await);
+    }
+    let _tasks: Vec<_> = nodes.iter().map(|node| api.supply(node)).collect();
+    sleep(SECOND * 30).await;
+    assert_eq!(counts(&nodes), [3; 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_keeps_its_seeds_while_the_api_fails() {
     for failure in [Answer::Error, Answer::Silence, Answer::Instances(Vec::new())] {
         let cluster = Cluster::in_memory(1);
