@@ -133,3 +133,23 @@ fn a_renewed_certificate_keeps_its_owner() {
     let new = fs::metadata(&key).unwrap();
     assert_eq!((new.uid(), new.gid(), new.mode() & 0o777), (54321, 54322, 0o600));
 }
+
+/// Root owns both the old and the new file, so only the group differs.
+#[test]
+#[ignore = "needs root, to change the group of a file"]
+fn a_replaced_file_keeps_a_group_that_grants_access() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+
+    use memberlist::security::durable::{self, Access};
+
+    let dir = TempDir::new("group");
+    let path = dir.file("tags");
+    fs::write(&path, "old").unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+    chown(&path, None, Some(54322)).unwrap();
+
+    durable::replace(path.as_ref(), b"new", Access::Owner.or_as_existing(path.as_ref())).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"new");
+    let new = fs::metadata(&path).unwrap();
+    assert_eq!((new.gid(), new.mode() & 0o777), (54322, 0o640));
+}

@@ -47,6 +47,28 @@ async fn a_schedule_logs_the_new_key_and_the_members_that_it_locks_out() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_schedule_logs_a_lockout_only_if_a_member_is_absent() {
+    let scheduled = |config: &mut Config| {
+        config.encryption.as_mut().unwrap().rotate_every = Some(Duration::from_secs(60));
+    };
+    // A member that has left needs no action, so its lockout is not a warning.
+    for (has_left, expected) in [(false, &[][..]), (true, &[Level::INFO])] {
+        let (log, _guard) = record_log();
+        let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(3).await;
+        let first = cluster.primary(0);
+        if has_left {
+            cluster.stop(2).await;
+        }
+        cluster.until("the first key is removed", 150, || !cluster.held(0).contains(&first)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        let mut lines = log.take(Level::INFO);
+        lines.retain(|line| line.message.contains("has locked out"));
+        assert_eq!(Vec::from_iter(lines.iter().map(|line| line.level)), expected, "{lines:#?}");
+    }
+}
+
 /// Starts three members with join key 1 and one seed, and rotates.
 async fn rotated_cluster() -> Cluster {
     let configure = |config: &mut Config| {

@@ -1,8 +1,11 @@
 //! Transports without certificates, whose peers prove a key.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use memberlist_transport::{Transport, conformance, lock};
+use memberlist_transport::{ClusterKeys, Transport, conformance, lock};
 use memberlist_transport_quic::{QuicConfig, QuicTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, advance, sleep};
@@ -64,6 +67,41 @@ async fn a_transport_that_has_received_no_keys_names_the_cause() {
     let (peer, _) = bind_keyed(None, &[1]);
     let error = forgotten.open_stream(&to(&peer), TIMEOUT).await.unwrap_err();
     assert!(error.to_string().contains("set_cluster_keys"), "{error}");
+}
+
+/// A keyring with key 1 that, once armed, panics on its next use.
+#[derive(Default)]
+struct PanicOnce {
+    is_armed: AtomicBool,
+}
+
+impl ClusterKeys for PanicOnce {
+    fn secrets(&self) -> Vec<[u8; 32]> {
+        assert!(!self.is_armed.swap(false, Relaxed), "on purpose");
+        vec![[1; 32]]
+    }
+
+    /// The default calls `secrets`, which could trigger the panic outside the dial.
+    fn lasting_secret(&self) -> Option<[u8; 32]> {
+        Some([1; 32])
+    }
+
+    fn report_mismatch(&self, _: SocketAddr, _: bool) {}
+}
+
+/// A dial that stayed in the pool after its panic would fail all later dials to that peer.
+#[tokio::test(start_paused = true)]
+async fn a_dial_that_panics_is_retried() {
+    conformance::pace_paused_clock();
+    let (peer, _) = bind_keyed(None, &[1]);
+    let buggy = QuicTransport::bind_addr(([127, 0, 0, 1], 0).into()).unwrap();
+    let keys = Arc::new(PanicOnce::default());
+    buggy.set_cluster_keys(keys.clone());
+
+    keys.is_armed.store(true, Relaxed);
+    buggy.open_stream(&to(&peer), TIMEOUT).await.unwrap();
+    assert_eq!(buggy.stats().dials_failed, 1);
+    exchange(&buggy, &peer, b"hello").await;
 }
 
 #[tokio::test]

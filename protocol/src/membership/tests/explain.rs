@@ -126,6 +126,19 @@ fn packet_loss_is_never_taken_for_a_broken_path() {
 }
 
 #[test]
+fn an_outage_is_never_taken_for_a_broken_path() {
+    let mut net = healthy(5);
+    // One relayed probe starts the follow-up pings, which the outage then drops.
+    net.lose(|from, to, _| (from, to) == (0, 1));
+    let is_relayed = |net: &Net| net.hosts[0].machine.stats().probes_acked_indirect > 0;
+    net.until(secs(60), is_relayed).expect("a probe is relayed");
+
+    net.lose(|_, _, _| true);
+    assert_eq!(net.until(secs(60), |net| indirect_members(net) > 0), None);
+    assert!(net.hosts[0].machine.is_isolated(net.now));
+}
+
+#[test]
 fn a_broken_path_is_forgotten_when_its_member_dies() {
     let mut net = healthy(5);
     net.lose(|from, to, _| (from, to) == (0, 1));

@@ -131,8 +131,9 @@ fn a_loser_that_leaves_stays_silent_and_out() {
     assert!(net.state(0, 4).is_none_or(NodeState::is_gone));
 }
 
-#[test]
-fn a_loser_whose_members_are_gone_returns_through_a_seed() {
+/// Returns the network and the loser, after it has noticed that the winner is gone. The only other
+/// running host is 6, which has no members yet.
+fn with_lone_loser() -> (Net, usize) {
     let mut net = hosts(1);
     for (host, seed) in [(1, 0), (4, 0), (3, 2), (5, 2), (0, 2)] {
         join(&mut net, host, seed);
@@ -142,7 +143,23 @@ fn a_loser_whose_members_are_gone_returns_through_a_seed() {
     (0..6).filter(|host| *host != loser).for_each(|host| net.crash(host));
     net.add_hosts(1);
     net.run(secs(20));
+    (net, loser)
+}
+
+#[test]
+fn a_loser_whose_members_are_gone_returns_through_a_seed() {
+    let (mut net, loser) = with_lone_loser();
     net.call(loser, |machine, now| machine.check_seeds(vec![peer(6)], now));
     net.run(secs(1));
     assert_eq!(net.hosts[6].machine.member("n4").map(|member| member.addr()), Some(addr(loser)));
+}
+
+#[test]
+fn a_loser_that_has_left_does_not_return_through_a_seed() {
+    let (mut net, loser) = with_lone_loser();
+    net.call(loser, |machine, now| machine.leave(now));
+    net.call(loser, |machine, now| machine.check_seeds(vec![peer(6)], now));
+    net.run(secs(1));
+    assert_eq!(net.state(6, 4), None);
+    assert!(net.hosts[loser].machine.has_left());
 }

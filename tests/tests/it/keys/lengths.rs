@@ -173,6 +173,18 @@ async fn without_encryption_everything_is_compressed() {
     }
 }
 
+/// A member built without the `compression` feature would drop compressed data.
+#[tokio::test(start_paused = true)]
+async fn with_compression_off_no_application_data_is_compressed() {
+    for (format, kind) in all_kinds() {
+        let change = |config: &mut Config| {
+            config.protocol.wire_format = format;
+            config.protocol.compression = false;
+        };
+        assert!(!is_compressed(Cluster::in_memory(1), kind, change).await, "{format:?}, {kind:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_transport_that_encrypts_counts_like_keys() {
     for setup in [Setup::TcpWithTls, Setup::Quic] {

@@ -8,6 +8,7 @@ use memberlist::security::{Fingerprint, KeyringFile};
 use memberlist::{Builder, Config, Encryption, StartError};
 use memberlist_tests::Cluster;
 use memberlist_tests::keys::{fingerprint, key};
+use memberlist_tests::wait::until_async;
 use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -79,6 +80,29 @@ async fn the_count_of_the_whole_cluster_starts_a_rotation_and_that_of_one_busy_m
         }
         sleep(MINUTE).await;
         assert_eq!(cluster.held(0)[0] != fingerprint(1), is_replaced, "{counts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_grace_period_is_half_the_interval_but_at_most_a_day() {
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    for (interval, grace) in [(DAY, DAY / 2), (DAY * 30, DAY)] {
+        let cluster = Cluster::in_memory(1).with_keyring_files(move |config| {
+            config.encryption.as_mut().unwrap().rotate_every = Some(interval);
+        });
+        // Start with a key that is nearly due, because simulating a whole interval is slow.
+        let history = format!("primary {} {} 0", fingerprint(1), (interval - MINUTE).as_secs());
+        for i in 0..2 {
+            fs::write(cluster.keyring_file(i).with_extension("history"), &history).unwrap();
+        }
+        let cluster = cluster.with_members(2).await;
+        until_replaced(&cluster, fingerprint(1), 120).await;
+
+        let expiring = async || cluster.keys(0).list().await.expiring;
+        until_async("the grace period begins", async || !expiring().await.is_empty()).await;
+        let left = expiring().await[&fingerprint(1)];
+        assert!((grace - MINUTE..=grace).contains(&left), "{left:?} instead of {grace:?}");
     }
 }
 

@@ -26,6 +26,7 @@ scenarios! {
     ],
     certificate_health: [
         an_expiry_shows_in_the_status_and_the_health,
+        a_panic_of_the_watcher_makes_the_node_unhealthy,
     ],
 }
 
@@ -247,6 +248,26 @@ async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
         matches!(&findings[..], [Finding::Certificate(text)] if text.ends_with("has expired"))
     })
     .await;
+}
+
+/// Without its watcher, the node misses renewals and is cut off once its certificate expires.
+async fn a_panic_of_the_watcher_makes_the_node_unhealthy(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = Files::new("a", &ca);
+    let watched = files.tls();
+    let a =
+        cluster.start_with_tls(Builder::new(quick("a")), watched.load().unwrap()).await.unwrap();
+    a.transport().inner().reloader().watch_with(watched, |_| panic!("on purpose"));
+    assert!(a.health().await.unwrap().is_healthy());
+
+    files.renew(&ca, |_| {});
+    let has_panicked = || a.transport().certificate_status().unwrap().panicked_task.is_some();
+    until("the watcher panics", has_panicked).await;
+
+    let health = a.health().await.unwrap();
+    assert_eq!(health.findings, [Finding::TaskPanicked("certificate reloading")]);
+    assert!(!health.is_healthy());
 }
 
 async fn metrics_show_expiries_and_a_failed_reload(setup: Setup) {
