@@ -14,7 +14,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use memberlist::quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
-use memberlist::{Config, Memberlist};
+use memberlist::{Builder, Config, Memberlist};
 use tokio::time::sleep;
 
 type Node = Memberlist<QuicTransport>;
@@ -50,7 +50,6 @@ async fn main() -> Result<(), Failure> {
     println!("step 3: all nodes trust only the new CA");
 
     nodes[0].send_reliable("eve", "hello").await?;
-    println!("ada has sent a message to eve");
 
     let late = start("late", tls("late", &old, &[&old, &new])?).await?;
     match late.join(nodes[0].addr()).await {
@@ -68,7 +67,14 @@ async fn main() -> Result<(), Failure> {
 
 async fn start(name: &str, tls: TlsConfig) -> Result<Node, Failure> {
     let transport = QuicTransport::bind(QuicConfig::new("127.0.0.1:0".parse()?, tls))?;
-    Ok(Memberlist::start(transport, Config::lan(name)).await?)
+    let (builder, mut messages) = Builder::new(Config::lan(name)).messages();
+    let name = name.to_owned();
+    tokio::spawn(async move {
+        while let Some(message) = messages.next().await {
+            println!("{name} has received {:?}", message.payload);
+        }
+    });
+    Ok(builder.start(transport).await?)
 }
 
 /// Gives each node a new certificate of `issuer`, and the CAs to trust.

@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::descriptors;
 use memberlist::{Builder, Config, RequestError, Transport};
+use memberlist_tests::cluster::with_reader;
 use memberlist_tests::program::{Agent, program};
 use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode, agree, until};
 use rlimit::Resource;
@@ -26,7 +27,7 @@ fn take_free_descriptors() -> Vec<File> {
 async fn start(cluster: &Cluster, name: &str) -> TestNode {
     let mut config = Config::lan(name);
     config.protocol.crash_detection = false;
-    let (builder, mut requests) = Builder::new(config).requests();
+    let (builder, mut requests) = with_reader(config).requests();
     tokio::spawn(async move {
         while let Some(request) = requests.next().await {
             request.respond("answer");

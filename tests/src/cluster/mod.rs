@@ -165,9 +165,9 @@ impl Cluster {
         Box::pin(builder.start(transport))
     }
 
-    /// Starts a node with the settings of [`quick`].
+    /// Starts a node with the settings of [`quick`], and [a reader](with_reader).
     pub async fn node(&self, name: &str) -> TestNode {
-        self.start(Builder::new(quick(name))).await
+        self.start(with_reader(quick(name))).await
     }
 
     /// Starts `n` nodes with the names `n0`, `n1` and so on, and joins them. `change` adjusts their
@@ -177,7 +177,7 @@ impl Cluster {
         for i in 0..n {
             let mut config = quick(&format!("n{i}"));
             change(&mut config);
-            nodes.push(self.start(Builder::new(config)).await);
+            nodes.push(self.start(with_reader(config)).await);
         }
         join_all(&nodes).await;
         nodes
@@ -187,6 +187,14 @@ impl Cluster {
     pub async fn joined(&self, n: usize) -> Vec<TestNode> {
         self.joined_with(n, |_| {}).await
     }
+}
+
+/// Returns a builder for a node that reads and discards its messages, so that it accepts reliable
+/// ones.
+pub fn with_reader(config: Config) -> Builder {
+    let (builder, mut messages) = Builder::new(config).messages();
+    tokio::spawn(async move { while messages.next().await.is_some() {} });
+    builder
 }
 
 /// Starts a single node over UDP and TCP with these transport settings, on any address.

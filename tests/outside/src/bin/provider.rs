@@ -12,7 +12,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use memberlist::tcp::TlsConfig;
-use memberlist::{AnyTransport, Config, Memberlist, TransportConfig};
+use memberlist::{AnyTransport, Builder, Config, Memberlist, TransportConfig};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -75,7 +75,9 @@ fn key_exchanges() -> Result<Vec<String>> {
 async fn start(name: &str, kind: &str) -> Result<Memberlist<AnyTransport>> {
     let config = TransportConfig::new(kind.parse()?, "127.0.0.1:0".parse()?);
     let transport = AnyTransport::bind_with_tls(&config, tls()?)?;
-    Ok(Memberlist::start(transport, Config::lan(name)).await?)
+    let (builder, mut messages) = Builder::new(Config::lan(name)).messages();
+    tokio::spawn(async move { while messages.next().await.is_some() {} });
+    Ok(builder.start(transport).await?)
 }
 
 async fn join(program: &str, kind: &str) -> Result<()> {

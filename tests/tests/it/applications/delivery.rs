@@ -13,6 +13,8 @@ use memberlist::{Builder, Config, Delegate, LeaveError, Member, Messages};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, TestNode};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -110,16 +112,27 @@ fn read(mut messages: Messages, work: Duration) -> Arc<Counts> {
     counts
 }
 
-/// Starts `count` requests to the first member evenly over `time`, and returns which succeed.
-async fn ask_evenly(node: &TestNode, count: u32, time: Duration, timeout: Duration) -> Vec<bool> {
+/// Starts a request to the first member at each of these times from now, and returns which succeed.
+async fn ask_at(node: &TestNode, times: Vec<Duration>, timeout: Duration) -> Vec<bool> {
     let began = Instant::now();
     let mut calls = Vec::new();
-    for number in 0..count {
-        sleep_until(began + time * number / count).await;
+    for time in times {
+        sleep_until(began + time).await;
         let node = node.clone();
         calls.push(tokio::spawn(async move { node.request("n0", "", timeout).await.is_ok() }));
     }
     try_join_all(calls).await.unwrap()
+}
+
+fn evenly(count: u32, time: Duration) -> Vec<Duration> {
+    (0..count).map(|number| time * number / count).collect()
+}
+
+fn randomly(count: u32, time: Duration) -> Vec<Duration> {
+    let mut random = StdRng::seed_from_u64(count.into());
+    let mut times: Vec<_> = (0..count).map(|_| time.mul_f64(random.random())).collect();
+    times.sort();
+    times
 }
 
 fn successes(results: &[bool]) -> usize {
@@ -134,7 +147,7 @@ async fn an_overloaded_handler_keeps_most_of_its_capacity() {
             let nodes = site.three_with_handler(work).await;
 
             // The second half begins after the queue has grown to the timeout.
-            let results = ask_evenly(&nodes[1], 6 * percent, work * 600, timeout).await;
+            let results = ask_at(&nodes[1], evenly(6 * percent, work * 600), timeout).await;
             let succeeded = successes(&results[results.len() / 2..]);
             assert!(succeeded >= 255, "{succeeded} of 300 at {percent} %, WAN: {}", site.is_wan);
         }
@@ -145,7 +158,7 @@ async fn an_overloaded_handler_keeps_most_of_its_capacity() {
 async fn a_burst_within_its_timeout_completes() {
     for site in Site::both() {
         let nodes = site.three_with_handler(10 * MS).await;
-        let results = ask_evenly(&nodes[1], 1500, Duration::ZERO, 20 * SECOND).await;
+        let results = ask_at(&nodes[1], vec![Duration::ZERO; 1500], 20 * SECOND).await;
         assert_eq!(successes(&results), 1500);
     }
 }
@@ -155,8 +168,8 @@ async fn a_flood_of_requests_starves_no_other_caller() {
     for site in Site::both() {
         let nodes = site.three_with_handler(50 * MS).await;
         let (_, modest) = tokio::join!(
-            ask_evenly(&nodes[1], 1200, 30 * SECOND, SECOND),
-            ask_evenly(&nodes[2], 97, 30 * SECOND, SECOND),
+            ask_at(&nodes[1], randomly(1200, 30 * SECOND), SECOND),
+            ask_at(&nodes[2], randomly(97, 30 * SECOND), SECOND),
         );
         // The handler can serve 46 % of all requests.
         assert!(successes(&modest) >= 25, "{} of 97", successes(&modest));
@@ -370,7 +383,7 @@ async fn large_messages_fill_an_inbox_before_its_slots_run_out() {
     let site = Site::lan();
     let (nodes, _unread) = site.three_with_inbox().await;
     let mut sends = JoinSet::new();
-    for node in vec![nodes[1].clone(); 4] {
+    for node in vec![nodes[1].clone(); 6] {
         sends.spawn(async move { node.send_reliable("n0", vec![7; 20 << 20]).await });
     }
     sleep(65 * SECOND).await;

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use memberlist::{
     Builder, Bytes, Config, IncomingRequest, IncomingRequests, NodeState, RequestError,
 };
-use memberlist_tests::cluster::{addrs, until_state};
+use memberlist_tests::cluster::{addrs, until_state, with_reader};
 use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 use rand::rngs::StdRng;
@@ -40,7 +40,7 @@ pub(crate) fn noise(seed: u64, len: usize) -> Bytes {
 }
 
 async fn node_with_requests(cluster: &Cluster, config: Config) -> (TestNode, IncomingRequests) {
-    let (builder, requests) = Builder::new(config).requests();
+    let (builder, requests) = with_reader(config).requests();
     (cluster.start(builder).await, requests)
 }
 

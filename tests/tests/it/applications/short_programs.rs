@@ -49,7 +49,8 @@ async fn seeds_can_be_addresses_or_texts() {
 
 #[tokio::test]
 async fn members_can_be_awaited_and_watched() {
-    let (a, b) = (node("a").await, node("b").await);
+    let a = node("a").await;
+    let b: Memberlist = with_reader(Config::local("b")).bind("127.0.0.1:0").await.unwrap();
     let short = Duration::from_millis(10);
     let too_few = a.wait_for_members(2, short).await;
     assert_eq!(too_few, Err(WaitError::TooFew { found: 1, wanted: 2, waited: short }));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
 use memberlist::protocol::DropReason;
-use memberlist::{Builder, Config, Encryption, Finding, WireFormat};
-use memberlist_tests::cluster::addr;
+use memberlist::{Config, Encryption, Finding, WireFormat};
+use memberlist_tests::cluster::{addr, with_reader};
 use memberlist_tests::keys::key;
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, TestNode};
@@ -32,8 +32,7 @@ impl Small {
     }
 
     async fn start(&self, number: usize, config: Config) -> TestNode {
-        let (builder, mut messages) = Builder::new(config).messages();
-        tokio::spawn(async move { while messages.next().await.is_some() {} });
+        let builder = with_reader(config);
         if !self.is_quic {
             return self.cluster.start_at(addr(number), builder).await;
         }
@@ -148,24 +147,27 @@ async fn a_long_partition_heals_although_udp_stays_blocked_between_its_sides() {
 /// The manual's readiness check needs both findings.
 #[tokio::test(start_paused = true)]
 async fn a_locked_out_node_keeps_reporting_that_it_is_cut_off() {
-    let site = Small::udp();
-    let mut nodes = site.joined(4, lan).await;
-    let mut others = Vec::new();
-    for node in nodes.split_off(1) {
-        site.crash(node).await;
-    }
-    for number in 1..4 {
-        others.push(site.start(number, with_join_key(number, 8)).await);
-    }
-    sleep(30 * SECOND).await;
+    for site in Small::both() {
+        let mut nodes = site.joined(4, lan).await;
+        let mut others = Vec::new();
+        for node in nodes.split_off(1) {
+            site.crash(node).await;
+        }
+        for number in 1..4 {
+            others.push(site.start(number, with_join_key(number, 8)).await);
+        }
+        sleep(30 * SECOND).await;
 
-    for _ in 0..60 {
+        for _ in 0..60 {
+            let findings = nodes[0].health().await.unwrap().findings;
+            let is_cut_off = |it: &Finding| {
+                matches!(it, Finding::Isolated { .. } | Finding::LostAllMembers { .. })
+            };
+            assert!(findings.iter().any(is_cut_off), "QUIC: {}, {findings:?}", site.is_quic);
+            sleep(10 * SECOND).await;
+        }
         let findings = nodes[0].health().await.unwrap().findings;
-        let is_cut_off =
-            |it: &Finding| matches!(it, Finding::Isolated { .. } | Finding::LostAllMembers { .. });
-        assert!(findings.iter().any(is_cut_off), "{findings:?}");
         assert!(findings.iter().any(|it| matches!(it, Finding::WrongKey(_))), "{findings:?}");
-        sleep(10 * SECOND).await;
     }
 }
 

@@ -1,11 +1,15 @@
 //! Checks the table of failure timings in the manual, with encrypted nodes in virtual time.
 
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::{BoxFuture, pending, ready};
 use memberlist::memory::LinkConfig;
 use memberlist::{Builder, Config, Encryption};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::keyring;
+use memberlist_tests::transport::{Hooks, Inner};
 use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep};
 
@@ -55,8 +59,25 @@ impl Column {
     }
 }
 
+/// The smaller side of a partition. Dials that begin across it never finish, whereas the in-memory
+/// network would complete them as soon as it heals, and so reunite the sides sooner than TCP does.
+#[derive(Default)]
+struct Side(Mutex<Vec<SocketAddr>>);
+
+impl Hooks for Side {
+    fn before_dial(&self, from: SocketAddr, to: SocketAddr) -> BoxFuture<'_, ()> {
+        let side = self.0.lock().unwrap();
+        if side.contains(&from) == side.contains(&to) {
+            Box::pin(ready(()))
+        } else {
+            Box::pin(pending())
+        }
+    }
+}
+
 struct Run {
     cluster: Cluster,
+    side: Arc<Side>,
     nodes: Vec<TestNode>,
 }
 
@@ -67,24 +88,33 @@ impl Run {
         cluster.network().set_default_link(LinkConfig { delay, ..LinkConfig::default() });
         cluster.network().set_shows_crashes(true);
 
+        let side = Arc::<Side>::default();
         let mut nodes = Vec::new();
         for number in 0..size {
             let name = format!("n{number}");
             let mut config = if is_wan { Config::wan(name) } else { Config::lan(name) };
             config.encryption = Some(Encryption::new(keyring(&[1])));
-            nodes.push(cluster.start_at(addr(number), Builder::new(config)).await);
+            let transport = Inner::Memory(cluster.network().bind(addr(number)).unwrap());
+            let transport = transport.with_hooks(side.clone());
+            nodes.push(cluster.try_start(Builder::new(config), transport).await.unwrap());
             if number > 0 {
                 nodes[number].join(addr(0)).await.unwrap();
             }
         }
         sleep(Duration::from_millis(20_000 + 370 * seed)).await;
-        Self { cluster, nodes }
+        Self { cluster, side, nodes }
     }
 
     /// Separates the first `count` members from the others.
     fn cut(&self, count: usize) {
         let addrs: Vec<_> = self.nodes.iter().map(TestNode::addr).collect();
         self.cluster.network().partition(&addrs[..count], &addrs[count..]);
+        *self.side.0.lock().unwrap() = addrs[..count].to_vec();
+    }
+
+    fn heal(&self) {
+        self.cluster.network().heal();
+        self.side.0.lock().unwrap().clear();
     }
 
     async fn has_death_within(&self, time: Duration) -> bool {
@@ -126,7 +156,7 @@ async fn measure(column: Column, seed: u64) -> [(&'static str, f64); 6] {
     let (majority, minority) =
         tokio::join!(until_count(large, size - third), until_count(small, third));
     sleep(Duration::from_secs(70 + 7 * seed)).await;
-    run.cluster.network().heal();
+    run.heal();
     let reunion = until_count(&run.nodes, size).await;
 
     [
@@ -145,7 +175,7 @@ async fn has_death(column: Column, seed: u64, seconds: f64) -> bool {
     if run.has_death_within(Duration::from_secs_f64(seconds)).await {
         return true;
     }
-    run.cluster.network().heal();
+    run.heal();
     run.has_death_within(Duration::from_secs(if column.is_wan { 40 } else { 20 })).await
 }
 

@@ -12,7 +12,7 @@ use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, ExchangeError, InboundLabel, JoinError,
     KeyFailure, KeysError, NodeState, Transport,
 };
-use memberlist_tests::cluster::{join_all, until_state};
+use memberlist_tests::cluster::{join_all, until_state, with_reader};
 use memberlist_tests::keys::{encrypted, fingerprint, held, key, keyring, keys};
 use memberlist_tests::transport::Hooks;
 use memberlist_tests::wait::{MAX_WAIT, until_async};
@@ -554,7 +554,7 @@ async fn labels_and_key_rotations_work_together(setup: Setup) {
     let with = |name: &str, label: &str| {
         let mut config = encrypted(name, &[1]);
         config.label = label.to_owned();
-        Builder::new(config)
+        with_reader(config)
     };
     let a = cluster.start(with("a", "blue")).await;
     let b = cluster.start(with("b", "blue")).await;

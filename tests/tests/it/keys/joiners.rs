@@ -7,7 +7,7 @@ use memberlist::memory::LinkConfig;
 use memberlist::security::KeyringFile;
 use memberlist::transport::lock;
 use memberlist::{Builder, Config, Delegate, Encryption, Event, Node, Peer, Refusal, RemoteRecord};
-use memberlist_tests::cluster::addr;
+use memberlist_tests::cluster::{addr, with_reader};
 use memberlist_tests::keys::{encrypted, fingerprint, held, key, keyring, keys};
 use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep};
@@ -66,8 +66,12 @@ impl Site {
     async fn start(&mut self, number: usize, encryption: Encryption) -> TestNode {
         let mut config = Config::wan(format!("n{number}"));
         config.encryption = Some(encryption);
-        let (builder, mut requests) = Builder::new(config).requests();
-        let builder = if number < MEMBERS { builder.delegate(Gate) } else { builder };
+        let builder = if number < MEMBERS {
+            Builder::new(config).delegate(Gate)
+        } else {
+            with_reader(config)
+        };
+        let (builder, mut requests) = builder.requests();
         let node = self.cluster.start_at(addr(number), builder).await;
 
         tokio::spawn(async move {

@@ -8,7 +8,7 @@ use memberlist::transport::{Destination, OpenError, Wrapped, Wrapper};
 use memberlist::{
     Builder, Delegate, Encryption, Finding, Memberlist, NodeState, Transport, UserMessage,
 };
-use memberlist_tests::cluster::{addr, until_state};
+use memberlist_tests::cluster::{addr, until_state, with_reader};
 use memberlist_tests::keys::key;
 use memberlist_tests::transport::PanicOnce;
 use memberlist_tests::{Cluster, MAX_WAIT, Setup, Traffic, agree, quick, until, within};
@@ -79,7 +79,7 @@ async fn a_panic_in_another_task_keeps_the_member_but_makes_it_unhealthy() {
     let is_armed = Arc::new(AtomicBool::new(false));
     let transport =
         Wrapped::new(cluster.network().bind(addr(0)).unwrap(), Broken(is_armed.clone()));
-    let buggy = Memberlist::start(transport, config).await.unwrap();
+    let buggy = with_reader(config).start(transport).await.unwrap();
 
     let mut config = quick("b");
     config.encryption = Some(Encryption::from_join_key(key(1)));

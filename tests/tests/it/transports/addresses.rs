@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use memberlist::Builder;
 use memberlist::net::NetConfig;
 use memberlist::transport::conformance::pace_paused_clock;
-use memberlist_tests::cluster::start_net;
+use memberlist_tests::cluster::{start_net, with_reader};
 use memberlist_tests::wait::{until_async, until_pinged};
 use memberlist_tests::{TestNode, agree, quick};
 
@@ -14,7 +14,7 @@ async fn node(name: &str, bind: &[&str], advertise: Option<&str>) -> TestNode {
     let mut net = NetConfig::new(addr(&bind[0]));
     net.bind_addrs = bind.iter().map(addr).collect();
     net.advertise_addr = advertise.as_ref().map(addr);
-    start_net(net, Builder::new(quick(name))).await
+    start_net(net, with_reader(quick(name))).await
 }
 
 /// Some nodes advertise an IPv4 address, others an IPv6 address. All nodes have both.

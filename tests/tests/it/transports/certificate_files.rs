@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use memberlist::quic::{ClusterCa, Reload, TlsConfig, TlsError, TlsFiles};
 use memberlist::{Builder, Finding, NodeState, Transport};
-use memberlist_tests::cluster::{join_all, until_state};
+use memberlist_tests::cluster::{join_all, until_state, with_reader};
 use memberlist_tests::wait::{MAX_WAIT, until_async, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick, until};
 use rcgen::{
@@ -99,7 +99,7 @@ impl Files {
     ) -> (TestNode, mpsc::UnboundedReceiver<Result<Reload, TlsError>>) {
         let files = self.tls();
         let node = cluster
-            .start_with_tls(Builder::new(quick(self.name)), files.load().unwrap())
+            .start_with_tls(with_reader(quick(self.name)), files.load().unwrap())
             .await
             .unwrap();
         let (sender, results) = mpsc::unbounded_channel();

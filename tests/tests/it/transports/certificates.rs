@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use memberlist::quic::{ClusterCa, TlsConfig, TlsError};
 use memberlist::{Builder, NodeState, StartError};
-use memberlist_tests::cluster::{join_all, until_state};
+use memberlist_tests::cluster::{join_all, until_state, with_reader};
 use memberlist_tests::wait::until_async;
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, agree, quick, until};
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ async fn expired(name: &str, ca: &ClusterCa) -> TlsConfig {
 }
 
 async fn start(cluster: &Cluster, name: &str, tls: TlsConfig) -> TestNode {
-    cluster.start_with_tls(Builder::new(quick(name)), tls).await.unwrap()
+    cluster.start_with_tls(with_reader(quick(name)), tls).await.unwrap()
 }
 
 /// Starts the nodes `a` and `b`, and waits until they exchange packets.

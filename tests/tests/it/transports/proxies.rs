@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::conformance::{Middlebox, pace_paused_clock};
 use memberlist::{Builder, Config, NodeState};
-use memberlist_tests::cluster::{join_all, state, until_state};
+use memberlist_tests::cluster::{join_all, state, until_state, with_reader};
 use memberlist_tests::keys::encrypted;
 use memberlist_tests::transport::Inner;
 use memberlist_tests::wait::{until_async, until_pinged};
@@ -105,7 +105,7 @@ async fn a_connection_without_the_key_gets_no_packets_of_a_member() {
 
 /// Starts a node that nobody can dial.
 async fn hidden(cluster: &Cluster, name: &str) -> TestNode {
-    cluster.start_advertising(PRIVATE.parse().unwrap(), Builder::new(Config::lan(name))).await
+    cluster.start_advertising(PRIVATE.parse().unwrap(), with_reader(Config::lan(name))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
