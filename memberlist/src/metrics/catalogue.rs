@@ -166,6 +166,8 @@ pub(super) const ROWS: &[Row] = &[
     PUSH_PULL_SIZE,
     counter("memberlist.user_states.started", |s| s.user_state_exchanges)
         .help("exchanges of application states alone, started by this node"),
+    counter("memberlist.user_states.repairs", |s| s.user_state_repairs)
+        .help("those exchanges that followed a partition or a cluster merge"),
     counter("memberlist.user_states.failed", |s| s.user_state_exchanges_failed)
         .help("exchanges of application states alone that failed"),
     gauge("memberlist.member_state.size", |s| s.gauges.member_state_bytes as f64)

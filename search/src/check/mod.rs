@@ -8,6 +8,7 @@
 //! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::world::Plant) that
 //! breaks it.
 
+mod app_state;
 mod broadcasts;
 pub(crate) mod calls;
 pub(crate) mod cost;
@@ -94,6 +95,9 @@ pub(crate) enum Promise {
     /// In the native format and without faults, a node that has settled has the maps that its seeds
     /// had at its start.
     SettledHasMemberStates,
+    /// In the native format, what members write to their application state during a partition of
+    /// an otherwise calm cluster reaches everyone within 5 s of the reunion.
+    AppStateIsRepaired,
     /// A request, or a reliable message or broadcast in the native format, never arrives twice.
     AtMostOnce,
     /// In the native format, `shutdown` after a leave returns only once a reading application has
@@ -279,6 +283,7 @@ pub(crate) async fn watch(world: Rc<World>) {
         cut_off::check(&sample);
         reunion::check(&sample);
         state::check(&sample);
+        app_state::check(&sample);
         calls::check(&sample);
         broadcasts::check(&sample);
         keys::check(&sample);

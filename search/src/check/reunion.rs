@@ -8,7 +8,7 @@ use memberlist::Member;
 use super::cut_off::only_fault;
 use super::sample::Sample;
 use super::{Promise, report};
-use crate::scenario::{Effect, Step};
+use crate::scenario::Step;
 use crate::world::Process;
 
 /// After this many probe intervals, each side of a partition suspects the whole other side.
@@ -31,10 +31,8 @@ pub(super) fn check(sample: &Sample<'_>) {
     let Some(last) = sample.world.scenario.steps.iter().rfind(has_ended) else { return };
     let Some((step, fault)) = only_fault(sample, last.at) else { return };
 
-    let is_partition =
-        fault.effect == Effect::Cut && fault.both_ways && fault.from == fault.to.others();
     let is_long = step.lasts >= sample.limits.protocol.probe_interval * SUSPECTED_AFTER_PROBES;
-    if !is_partition || !is_long {
+    if !step.is_partition() || !is_long {
         return;
     }
 

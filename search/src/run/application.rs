@@ -33,6 +33,7 @@ pub(super) fn start(
     process.spawn(report_health(Rc::clone(world), Rc::clone(process), node.clone()));
     process.spawn(read_requests(Rc::clone(world), Rc::clone(process), requests));
     process.spawn(settle(Rc::clone(world), Rc::clone(process), node));
+    process.spawn(write_app_state(Rc::clone(world), Rc::clone(process)));
     // This task outlives the process, because a message in the queue counts as delivered.
     spawn_local(read_messages(Rc::clone(world), Rc::clone(process), messages));
 }
@@ -139,6 +140,15 @@ async fn settle(world: Rc<World>, process: Rc<Process>, node: Node) {
     world.log(format_args!("{process} has settled: {settled:?}"));
     if settled.is_ok() {
         state::check_settled(&world, &process, &common_member_states);
+    }
+}
+
+/// Writes without a broadcast in the middle of the partition, so that only a repair is fast enough.
+async fn write_app_state(world: Rc<World>, process: Rc<Process>) {
+    let Some(partition) = world.scenario.first_partition() else { return };
+    if world.now() < partition.at {
+        world.sleep_until(partition.at + partition.lasts / 2).await;
+        process.app_state.insert(process.id);
     }
 }
 

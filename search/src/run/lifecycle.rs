@@ -11,6 +11,7 @@ use super::plant::RefuseJoiner;
 use super::{application, daily};
 use crate::check::{self, World};
 use crate::scenario::{Ending, LEAVE_TIMEOUT, TransportKind};
+use crate::world::app_state::AppState;
 use crate::world::pool::ProcessTransport;
 use crate::world::transport::{Metered, Metering};
 use crate::world::{Plant, Process};
@@ -49,8 +50,11 @@ impl World {
         };
         let (builder, requests) = Builder::new(config).requests();
         let (mut builder, messages) = builder.messages();
+        let app_state = Arc::new(AppState::new(self.plant == Some(Plant::LostMerge)));
         if RefuseJoiner::is_for(self, slot) {
             builder = builder.delegate(RefuseJoiner);
+        } else if self.scenario.first_partition().is_some() {
+            builder = builder.shared_delegate(app_state.clone());
         }
         let node = builder.start(transport).await.expect("the settings are valid");
         let is_established =
@@ -68,6 +72,7 @@ impl World {
             trouble: RefCell::default(),
             last_heavy_write: Cell::new(None),
             is_established: Cell::new(is_established),
+            app_state,
             node: RefCell::new(Some(node.clone())),
             tasks: RefCell::default(),
             memory_process,

@@ -31,6 +31,8 @@ const HEAVY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest cut that causes no death with the WAN preset.
 pub(crate) const WAN_OUTAGE: Duration = Duration::from_secs(30);
+/// A partition of this many probe intervals fails a probe.
+const NOTICED_AFTER_PROBES: u32 = 3;
 pub(crate) const SLOW_READ_TIME: Duration = Duration::from_millis(20);
 /// The time of the three edits that replace a join key.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(15);
@@ -210,6 +212,14 @@ impl Scenario {
         !self.victims(period).is_empty()
     }
 
+    /// Returns the first fault, if it's a partition in the native format that lasts long enough
+    /// for probes to fail.
+    pub(crate) fn first_partition(&self) -> Option<&Step> {
+        let step = self.steps.iter().find(|step| step.is_fault())?;
+        let is_long = step.lasts >= self.settings.protocol().probe_interval * NOTICED_AFTER_PROBES;
+        (step.is_partition() && is_long && self.settings.is_native()).then_some(step)
+    }
+
     /// Returns the slots whose link or host has a fault in the period.
     pub(crate) fn victims(&self, period: &Period) -> Slots {
         self.during(period).flat_map(|step| step.victims(&self.settings).iter()).collect()
@@ -256,6 +266,12 @@ impl Step {
     /// Returns whether the step is a fault of a link or a host.
     pub(crate) fn is_fault(&self) -> bool {
         matches!(self.action, Action::Link(_) | Action::Throttle { .. } | Action::Pause { .. })
+    }
+
+    /// Returns whether the step cuts the cluster in two, in both directions.
+    pub(crate) fn is_partition(&self) -> bool {
+        let Action::Link(fault) = self.action else { return false };
+        fault.effect == Effect::Cut && fault.both_ways && fault.from == fault.to.others()
     }
 
     /// Returns whether the step writes values that are not small, or writes at a high rate.

@@ -1,5 +1,6 @@
 //! The network and the processes of one run. The module `check` reads them, and `run` changes them.
 
+pub(crate) mod app_state;
 mod journal;
 mod plant;
 pub(crate) mod pool;

@@ -45,4 +45,6 @@ pub(crate) enum Plant {
     NoShutdown,
     /// A small WAN cluster has the suspicion timeout that its size alone would give it.
     ShortSuspicion,
+    /// The applications ignore the states of their peers.
+    LostMerge,
 }

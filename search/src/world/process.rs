@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::ready;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use memberlist::protocol::RunId;
 use memberlist::{Member, Memberlist};
 use tokio::task::JoinSet;
 
+use super::app_state::AppState;
 use super::pool::ProcessTransport;
 use crate::scenario::Ending;
 
@@ -38,6 +40,7 @@ pub(crate) struct Process {
     /// Whether a rotation must wait for this process: members have listed it, or an earlier run of
     /// it that did not leave.
     pub(crate) is_established: Cell<bool>,
+    pub(crate) app_state: Arc<AppState>,
     pub(crate) node: RefCell<Option<Node>>,
     pub(crate) tasks: RefCell<JoinSet<()>>,
     pub(crate) memory_process: MemoryProcess,

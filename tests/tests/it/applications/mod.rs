@@ -20,6 +20,7 @@ pub(crate) mod requests;
 mod runtimes;
 mod short_programs;
 mod singleton;
+mod state_repair;
 mod stopping;
 mod subscriptions;
 mod typed;

@@ -1,0 +1,241 @@
+//! Application state converges within seconds after a cut or a merge, in virtual time.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use memberlist::memory::LinkConfig;
+use memberlist::{Builder, Bytes, Config, Delegate};
+use memberlist_tests::cluster::addr;
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, TestNode};
+use tokio::time::{Instant, sleep};
+
+use crate::transports::quic_links;
+
+const SECOND: Duration = Duration::from_secs(1);
+const REGIONS: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Encoding {
+    Exact,
+    /// Each encoding differs, as with a timestamp.
+    Noisy,
+    Padded(usize),
+    Empty,
+}
+
+/// A set of members that only grows. Nothing broadcasts it, so only exchanges spread a change.
+struct Set {
+    writers: Mutex<BTreeSet<u8>>,
+    encoding: Encoding,
+    nonces: Arc<AtomicU32>,
+}
+
+impl Delegate for Set {
+    fn local_state(&self, _: bool) -> Bytes {
+        let tail = match self.encoding {
+            Encoding::Exact => Vec::new(),
+            Encoding::Noisy => self.nonces.fetch_add(1, Relaxed).to_le_bytes().to_vec(),
+            Encoding::Padded(len) => vec![0; len],
+            Encoding::Empty => return Bytes::new(),
+        };
+        let writers = Vec::from_iter(self.writers.lock().unwrap().clone());
+        [vec![writers.len().try_into().unwrap()], writers, tail].concat().into()
+    }
+
+    fn merge_remote_state(&self, state: Bytes, _: bool) {
+        self.writers.lock().unwrap().extend(&state[1..][..state[0].into()]);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Setup {
+    size: usize,
+    is_quic: bool,
+    is_wan: bool,
+    has_zones: bool,
+    encoding: Encoding,
+    seed: u64,
+}
+
+const NINE: Setup = Setup {
+    size: 9,
+    is_quic: false,
+    is_wan: true,
+    has_zones: true,
+    encoding: Encoding::Exact,
+    seed: 1,
+};
+
+struct Regions {
+    cluster: Cluster,
+    nodes: Vec<TestNode>,
+    sets: Vec<Arc<Set>>,
+}
+
+impl Setup {
+    /// Starts the members. If `is_split`, the first region forms a cluster of its own.
+    async fn start(self, is_split: bool) -> Regions {
+        let cluster =
+            if self.is_quic { quic_links::cluster() } else { Cluster::in_memory(self.seed) };
+        let delay = Duration::from_millis(if self.is_wan { 60 } else { 1 });
+        cluster.network().set_default_link(LinkConfig { delay, ..LinkConfig::default() });
+
+        let (mut nodes, mut sets, nonces) = (Vec::new(), Vec::new(), Arc::default());
+        for number in 0..self.size {
+            let nonces = Arc::clone(&nonces);
+            let set = Arc::new(Set { writers: Mutex::default(), encoding: self.encoding, nonces });
+            let builder = Builder::new(self.config(number)).shared_delegate(set.clone());
+            let node = if self.is_quic {
+                cluster.start_over(Inner::Quic(quic_links::bind(&cluster, number)), builder).await
+            } else {
+                cluster.start_at(addr(number), builder).await
+            };
+            cluster.network().set_bandwidth(node.addr(), Some(12_500_000));
+
+            let seed = usize::from(is_split && number % REGIONS != 0);
+            if number != seed {
+                node.join(addr(seed)).await.unwrap();
+            }
+            nodes.push(node);
+            sets.push(set);
+        }
+        sleep(70 * SECOND).await;
+        Regions { cluster, nodes, sets }
+    }
+
+    fn config(self, number: usize) -> Config {
+        let name = format!("n{number}");
+        let mut config = if self.is_wan { Config::wan(name) } else { Config::lan(name) };
+        config.protocol.compression = false;
+        if self.has_zones {
+            config.protocol.zone = format!("z{}", number % REGIONS);
+        }
+        config
+    }
+}
+
+impl Regions {
+    fn write(&self, number: u8) {
+        self.sets[usize::from(number)].writers.lock().unwrap().insert(number);
+    }
+
+    /// Cuts off the first region, while a member on each side writes.
+    async fn cut(&self, time: Duration) {
+        let (region, others): (Vec<_>, Vec<_>) =
+            (0..self.nodes.len()).partition(|number| number % REGIONS == 0);
+        let addrs = |side: Vec<usize>| Vec::from_iter(side.into_iter().map(addr));
+        self.cluster.network().partition(&addrs(region), &addrs(others));
+        self.write(0);
+        self.write(1);
+        sleep(time).await;
+        self.cluster.network().heal();
+    }
+
+    /// Returns how long after the members' reunion every set has this many entries.
+    async fn lag(&self, entries: usize) -> Duration {
+        let (began, mut reunited) = (Instant::now(), Instant::now());
+        while self.sets.iter().any(|set| set.writers.lock().unwrap().len() < entries) {
+            assert!(began.elapsed() < 3600 * SECOND, "the states never converge");
+            let is_apart = self.nodes.iter().any(|node| node.member_count() < self.nodes.len());
+            sleep(SECOND / 10).await;
+            if is_apart {
+                reunited = Instant::now();
+            }
+        }
+        reunited.elapsed()
+    }
+
+    /// Returns the number of repairs, and of all exchanges.
+    async fn exchanges(&self) -> (u64, u64) {
+        let (mut repairs, mut all) = (0, 0);
+        for node in &self.nodes {
+            let stats = node.stats().await.unwrap();
+            repairs += stats.user_state_repairs;
+            all += stats.user_state_exchanges + stats.push_pulls;
+        }
+        (repairs, all)
+    }
+}
+
+async fn assert_repairs(setup: Setup, cuts: &[u32]) {
+    for &seconds in cuts {
+        let regions = setup.start(false).await;
+        regions.cut(seconds * SECOND).await;
+        let lag = regions.lag(2).await;
+        assert!(lag <= 5 * SECOND, "{lag:?} after a cut of {seconds} s, {setup:?}");
+        assert!(regions.exchanges().await.0 > 0);
+    }
+
+    let regions = setup.start(true).await;
+    regions.write(0);
+    regions.write(1);
+    regions.nodes[0].join(addr(1)).await.unwrap();
+    let lag = regions.lag(2).await;
+    assert!(lag <= 5 * SECOND, "{lag:?} after a merge, {setup:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_clusters_converge_within_seconds_after_a_cut_or_a_merge() {
+    for size in [3, 9] {
+        for (is_quic, is_wan) in [(false, true), (true, true), (false, false)] {
+            assert_repairs(Setup { size, is_quic, is_wan, ..NINE }, &[5, 10, 120]).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn large_clusters_converge_within_seconds_after_a_cut_or_a_merge() {
+    assert_repairs(Setup { size: 100, ..NINE }, &[10]).await;
+    assert_repairs(Setup { size: 40, is_quic: true, ..NINE }, &[10]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_cluster_and_one_without_a_state_repair_nothing() {
+    let idle = NINE.start(false).await;
+    sleep(600 * SECOND).await;
+    assert_eq!(idle.exchanges().await.0, 0);
+
+    let stateless = Setup { encoding: Encoding::Empty, ..NINE }.start(false).await;
+    stateless.cut(10 * SECOND).await;
+    sleep(60 * SECOND).await;
+    assert_eq!(stateless.exchanges().await.0, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn states_that_never_match_at_most_double_the_exchanges() {
+    let regions = Setup { encoding: Encoding::Noisy, ..NINE }.start(false).await;
+    let (_, before) = regions.exchanges().await;
+    regions.cut(10 * SECOND).await;
+    sleep(590 * SECOND).await;
+
+    let (repairs, all) = regions.exchanges().await;
+    assert!(repairs > 0 && 2 * repairs <= all - before, "{repairs} of {}", all - before);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_state_of_four_megabytes_converges_within_thirty_seconds() {
+    let regions = Setup { encoding: Encoding::Padded(4_000_000), ..NINE }.start(false).await;
+    regions.cut(10 * SECOND).await;
+    let lag = regions.lag(2).await;
+    assert!(lag <= 30 * SECOND, "{lag:?}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn zones_do_not_slow_a_change_without_a_broadcast() {
+    let mut totals = [Duration::ZERO; 2];
+    for (has_zones, total) in [false, true].into_iter().zip(&mut totals) {
+        for seed in 0..20 {
+            let regions = Setup { has_zones, seed, ..NINE }.start(false).await;
+            regions.write(0);
+            *total += regions.lag(1).await;
+        }
+    }
+    assert!(totals[1] <= totals[0].mul_f64(1.3), "{totals:?}");
+}
