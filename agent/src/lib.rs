@@ -182,7 +182,8 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     output.send(Report::Ready(agent.describe().await)).await;
     #[cfg(unix)]
     node::systemd::report_ready(node.clone());
-    let page = http.map(|http| http.serve(node.clone(), args.http_public)).transpose()?;
+    let serve = |http: Http| http.serve(node.clone(), agent.pool.clone(), args.http_public);
+    let page = http.map(serve).transpose()?;
 
     let events = node.subscribe();
     report_early_key(&node, first_key, &output).await;

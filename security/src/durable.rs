@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use tracing::warn;
 
-/// A temporary file older than this counts as abandoned, since a replacement only takes
-/// milliseconds.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// How often we write a temporary file again that [`remove_leftovers`] has deleted.
+const REWRITES: u32 = 3;
 /// The longest symlink chain that we follow, matching Linux's limit.
 const MAX_LINKS: usize = 40;
 /// On Windows, a rename fails while another program has the old file open, so we retry it.
@@ -62,12 +61,19 @@ fn replace_with(
     access: Access,
     sync_dir: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut temporary = Temporary::beside(path, access)?;
-    temporary.file.write_all(content)?;
-    #[cfg(unix)]
-    keep_owner(&temporary.file, path)?;
-    temporary.file.sync_all()?;
-    temporary.rename_to(path)?;
+    for rewrites in 0.. {
+        let mut temporary = Temporary::beside(path, access.clone())?;
+        temporary.file.write_all(content)?;
+        #[cfg(unix)]
+        keep_owner(&temporary.file, path)?;
+        temporary.file.sync_all()?;
+        match temporary.rename_to(path) {
+            Ok(()) => break,
+            // Another process is starting, and took our file for a leftover.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && rewrites < REWRITES => {}
+            Err(error) => return Err(error),
+        }
+    }
 
     if let Err(error) = sync_dir(dir_of(path)) {
         warn!(target: "memberlist", path = %path.display(), %error,
@@ -125,6 +131,11 @@ pub fn check_directory(path: &Path) -> io::Result<()> {
     Temporary::beside(path, Access::Owner).map(drop)
 }
 
+/// Returns whether a write failed only because the disk lacks space or inodes.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Follows any symlinks at `path`, and returns the final path.
 ///
 /// The file need not exist.
@@ -139,6 +150,8 @@ pub fn target(path: &Path) -> PathBuf {
 
 /// Removes temporary files left next to `path` by killed processes, and returns the count.
 ///
+/// If a running [`replace`] loses its file this way, it writes another one.
+///
 /// # Errors
 /// Fails if the directory cannot be read, or a file cannot be removed.
 pub fn remove_leftovers(path: &Path) -> io::Result<usize> {
@@ -148,16 +161,12 @@ pub fn remove_leftovers(path: &Path) -> io::Result<usize> {
     let mut removed = 0;
     for entry in fs::read_dir(dir_of(path))? {
         let entry = entry?;
-        if !is_temporary(&entry.file_name().to_string_lossy(), &name) {
-            continue;
-        }
-
-        let metadata = entry.metadata()?;
-        // Skip recent files, which another process may still be writing.
-        let age = metadata.modified()?.elapsed().unwrap_or_default();
-        if metadata.is_file() && age > ABANDONED_AFTER {
-            fs::remove_file(entry.path())?;
-            removed += 1;
+        if is_temporary(&entry.file_name().to_string_lossy(), &name) && entry.path().is_file() {
+            match fs::remove_file(entry.path()) {
+                Ok(()) => removed += 1,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
         }
     }
     Ok(removed)
@@ -273,6 +282,19 @@ mod tests {
         replace_with(&path, b"new", Access::Owner, unreadable).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_replacement_survives_the_removal_of_leftovers() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        std::thread::scope(|scope| {
+            let remover = scope.spawn(|| while remove_leftovers(&path).unwrap() == 0 {});
+            while !remover.is_finished() {
+                replace(&path, b"new", Access::Owner).unwrap();
+            }
+        });
+        assert_eq!(fs::read(&path).unwrap(), b"new");
     }
 
     #[cfg(windows)]

@@ -184,7 +184,7 @@ impl KeyringFile {
     /// Removes temporary files left by processes killed during [`save`](Self::save), and returns
     /// the count.
     ///
-    /// Only files that match the temporary name pattern and are over a minute old are removed.
+    /// A concurrent `save` still succeeds.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or a file cannot be removed.
@@ -518,29 +518,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keyring.json");
         KeyringFile::save(&path, &keys()).unwrap();
-        let hour_ago = std::time::SystemTime::now() - Duration::from_secs(3600);
-        let write = |name: &str, old: bool| {
-            let file = File::create(dir.path().join(name)).unwrap();
-            if old {
-                file.set_modified(hour_ago).unwrap();
-            }
-        };
-        write(".keyring.json.0123456789abcdef", true);
+        let write = |name: &str| drop(File::create(dir.path().join(name)).unwrap());
+        write(".keyring.json.0123456789abcdef");
         let kept = [
-            // Files with other names, and one that may be in use.
-            (".keyring.json.0123456789abcdeg", true),
-            (".keyring.json.12", true),
-            (".keyring.json.+123456789abcdef", true),
-            (".other.json.0123456789abcdef", true),
-            ("keyring.json.0123456789abcdef", true),
-            (".keyring.json.fedcba9876543210", false),
+            ".keyring.json.0123456789abcdeg",
+            ".keyring.json.12",
+            ".keyring.json.+123456789abcdef",
+            ".other.json.0123456789abcdef",
+            "keyring.json.0123456789abcdef",
         ];
-        for (name, old) in &kept {
-            write(name, *old);
-        }
+        kept.into_iter().for_each(write);
         assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 1);
         assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 0);
-        let mut expected: Vec<_> = kept.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let mut expected: Vec<_> = kept.map(str::to_owned).into();
         expected.push("keyring.json".to_owned());
         let mut left = names(dir.path());
         left.sort();

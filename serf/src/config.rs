@@ -41,6 +41,8 @@ pub struct Config {
     /// it has missed since then.
     pub ignore_old_events: bool,
     /// Maximum combined size of an event's name and payload, in bytes. Default: 512.
+    ///
+    /// The limit is at most 4 MiB. An event that exceeds a packet only spreads by push/pull.
     pub max_event_bytes: usize,
     /// Maximum encoded size of an outgoing query, in bytes. Default: 1,024.
     ///

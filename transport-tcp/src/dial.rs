@@ -4,6 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use memberlist_transport::ip::skip_if_refused;
@@ -36,6 +38,10 @@ const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(400);
 /// How long a handshake may hold its permit, so that a silent peer can't hold up other dials.
 const MAX_TURN: Duration = Duration::from_millis(50);
+/// A TLS handshake takes one round trip, so one that takes this long has probably lost packets.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+const STALL_ADVICE: &str = "TCP connects, but the TLS handshake gets no reply; unless the peer hangs, a \
+    firewall or a small MTU drops large packets, so fix the path or use classical key exchange";
 /// The minimum delay before we try a second way to reach the peer, as in Happy Eyeballs (RFC 8305).
 const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 /// How many round trips to wait for a stream before falling back. With TLS, a requested stream
@@ -45,17 +51,23 @@ const FALLBACK_ROUND_TRIPS: u32 = 4;
 impl Shared {
     /// Like [`connect`](Self::connect), but retries if the peer hangs up during the handshake,
     /// which it does when it has too many handshakes in progress.
+    ///
+    /// Sets `is_stalled` if a TLS handshake takes [`STALLED_AFTER`].
     pub(crate) async fn connect_with_retries(
         &self,
         to: SocketAddr,
         name: Option<&str>,
         purpose: Purpose,
+        is_stalled: &AtomicBool,
     ) -> Result<(Link, PeerFacts), DialError> {
         let mut backoff = Backoff::new(FIRST_RETRY, Duration::MAX);
         loop {
-            match self.connect(to, name, purpose).await {
+            match self.connect(to, name, purpose, is_stalled).await {
                 Err(error) if error.is_cut_off() && backoff.peek() <= LAST_RETRY => {
                     sleep(backoff.next_delay()).await
+                }
+                Err(error) if error.is_cut_off() && is_stalled.load(Relaxed) => {
+                    return Err(error.into_rejection(STALL_ADVICE));
                 }
                 // A peer without TLS sees our handshake as an invalid hello and just hangs up, so
                 // suggest that cause.
@@ -81,9 +93,10 @@ impl Shared {
         to: SocketAddr,
         name: Option<&str>,
         purpose: Purpose,
+        is_stalled: &AtomicBool,
     ) -> Result<(Link, PeerFacts), DialError> {
         let (mut link, peer) = match &self.network {
-            Network::Tcp(_) => self.connect_tcp(to, name).await?,
+            Network::Tcp(_) => self.connect_tcp(to, name, is_stalled).await?,
             Network::Supplied { dialler, .. } => self.connect_supplied(dialler, to, name).await?,
         };
         let hello = Hello { purpose, addr: self.network.advertise_addr() };
@@ -126,6 +139,7 @@ impl Shared {
         &self,
         to: SocketAddr,
         name: Option<&str>,
+        is_stalled: &AtomicBool,
     ) -> Result<(Link, PeerFacts), DialError> {
         let tcp = self.with_descriptor(|| tokio::net::TcpStream::connect(to)).await?;
         // When dialling a closed local port, the kernel can pick that same port as the source, and
@@ -153,7 +167,13 @@ impl Shared {
                 Err(_) => {
                     // Carry on without the permit, so that a silent peer can't hold up other dials.
                     drop(turn);
-                    handshake.await?
+                    match timeout(STALLED_AFTER, &mut handshake).await {
+                        Ok(stream) => stream?,
+                        Err(_) => {
+                            is_stalled.store(true, Relaxed);
+                            handshake.await?
+                        }
+                    }
                 }
             }
         };
@@ -255,8 +275,10 @@ impl Shared {
         is_replacement: bool,
     ) -> Result<(Link, PeerFacts), DialError> {
         let connecting = async {
-            let (mut link, mut peer) =
-                self.connect_with_retries(to, name.as_deref(), Purpose::Packets).await?;
+            let is_stalled = AtomicBool::default();
+            let (mut link, mut peer) = self
+                .connect_with_retries(to, name.as_deref(), Purpose::Packets, &is_stalled)
+                .await?;
             // The new connection will displace the existing one, so first make sure that it works.
             if is_replacement {
                 peer.rtt = Some(until_answered(&mut link).await?);
@@ -292,6 +314,7 @@ impl Shared {
         to: SocketAddr,
         name: Option<&str>,
         within: Duration,
+        is_stalled: &AtomicBool,
     ) -> Result<Link, DialError> {
         let route = self.pool().route(to, name).filter(|conn| conn.has_name(name)).cloned();
         // Streams often follow a failed probe, so take the chance to detect a dead connection
@@ -300,8 +323,9 @@ impl Shared {
             conn.ping_if_silent();
         }
 
-        let mut dial =
-            pin!(async { Ok(self.connect_with_retries(to, name, Purpose::Stream).await?.0) });
+        let mut dial = pin!(async {
+            Ok(self.connect_with_retries(to, name, Purpose::Stream, is_stalled).await?.0)
+        });
         let Some(conn) = route.filter(|conn| !conn.peer.dialled) else { return dial.await };
 
         // Try the request first if the peer is proven and responsive, and the dial otherwise. Start
@@ -330,7 +354,10 @@ impl Shared {
         within: Duration,
     ) -> Result<TcpStream, OpenError> {
         debug!(target: LOG_TARGET, peer = %to, name, reason = "new stream", "dialling");
-        let opening = self.connect_for_stream(to, name, within);
+        // An existing connection shows that the path carries a handshake.
+        let is_new_path = self.pool().at(to).next().is_none();
+        let is_stalled = AtomicBool::default();
+        let opening = self.connect_for_stream(to, name, within, &is_stalled);
         let opened = tokio::select! {
             biased;
             () = self.until_closed() => return Err(OpenError::Closed),
@@ -345,6 +372,9 @@ impl Shared {
             }
             Ok(Err(DialError::Closed)) => OpenError::Closed,
             Ok(Err(error)) => OpenError::Io { to, source: error.into_io() },
+            Err(_) if is_new_path && is_stalled.load(Relaxed) => {
+                OpenError::Io { to, source: io::Error::new(io::ErrorKind::TimedOut, STALL_ADVICE) }
+            }
             Err(_) => OpenError::Timeout { to, timeout: within },
         };
         debug!(target: LOG_TARGET, peer = %to, reason = error.to_string(), "dial failed");

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use memberlist_transport::Source;
 use tokio::time::timeout;
@@ -42,8 +43,13 @@ impl Shared {
         let shared = Arc::clone(self);
         self.runtime.spawn(async move {
             let within = shared.config.handshake_timeout;
-            let connecting =
-                shared.connect_with_retries(to, name.as_deref(), Purpose::Requested(token));
+            let is_stalled = AtomicBool::default();
+            let connecting = shared.connect_with_retries(
+                to,
+                name.as_deref(),
+                Purpose::Requested(token),
+                &is_stalled,
+            );
             let connected = tokio::select! {
                 biased;
                 () = shared.until_closed() => return,

@@ -31,6 +31,19 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
+/// Installs our provider for the whole process, without post-quantum key exchange.
+///
+/// # Panics
+/// Panics if a provider is already installed.
+pub fn install_classical_provider() {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.kx_groups.retain(|group| {
+        use NamedGroup::{X25519, secp256r1, secp384r1};
+        matches!(group.name(), X25519 | secp256r1 | secp384r1)
+    });
+    assert!(provider.install_default().is_ok(), "a TLS provider is already installed");
+}
+
 /// Computes HMAC-SHA-256.
 pub fn hmac_sha256(key: &[u8], data: &[u8]) -> [u8; 32] {
     let mut tag = [0; 32];

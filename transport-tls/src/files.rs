@@ -1,12 +1,16 @@
 //! Locates and loads a node's certificate files.
 
 use std::fs;
-use std::io::ErrorKind::NotFound;
+use std::io::ErrorKind::{FileTooLarge, NotFound};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use crate::revocation::ListFile;
 use crate::{TlsConfig, TlsError};
+
+/// Leaves room for large revocation lists.
+const MAX_FILE_MIB: u64 = 64;
 
 /// Each file's canonical path, modification time and length, or `None` if it's missing. Used to
 /// detect changes.
@@ -123,5 +127,27 @@ impl TlsFiles {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
+    let failed = |source| TlsError::Read { path: path.to_owned(), source };
+    let limit = MAX_FILE_MIB << 20;
+    let mut bytes = Vec::new();
+    fs::File::open(path)
+        .and_then(|file| file.take(limit + 1).read_to_end(&mut bytes))
+        .map_err(failed)?;
+
+    if bytes.len() as u64 > limit {
+        let text = format!("the file exceeds the limit of {MAX_FILE_MIB} MiB; check its path");
+        return Err(failed(io::Error::new(FileTooLarge, text)));
+    }
+    Ok(bytes)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_is_rejected() {
+        let error = read(Path::new("/dev/zero")).unwrap_err().to_string();
+        assert!(error.contains("/dev/zero") && error.contains("limit of 64 MiB"), "{error}");
+    }
 }

@@ -35,7 +35,7 @@ mod x509;
 
 pub use config::{ALPN, TlsConfig};
 #[doc(hidden)]
-pub use crypto::hmac_sha256;
+pub use crypto::{hmac_sha256, install_classical_provider};
 #[cfg(feature = "dev-certs")]
 pub use dev::{ClusterCa, NodeCertificate};
 pub use error::TlsError;

@@ -320,7 +320,7 @@ impl Pem {
 
 /// Returns the text of a file, or `None` if the file is missing.
 fn read(path: &Path) -> Result<Option<String>, String> {
-    match fs::read(path) {
+    match text_file::read_settings(path) {
         Ok(bytes) => match text_file::decode(&bytes) {
             Ok(text) => Ok(Some(text.to_owned())),
             Err(error) => Err(format!("{}: {error}", path.display())),
@@ -337,7 +337,7 @@ fn read_checked(
 ) -> Result<Vec<Vec<u8>>, String> {
     let mut files = Vec::new();
     for path in paths {
-        match fs::read(path) {
+        match text_file::read_settings(path) {
             Ok(bytes) => {
                 check(&bytes).map_err(|error| format!("{}: {error}", path.display()))?;
                 files.push(bytes);

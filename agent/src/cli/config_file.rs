@@ -21,11 +21,13 @@ use serde::de::{
     Deserialize, DeserializeOwned, Deserializer, Error, MapAccess, SeqAccess, Visitor,
 };
 use serde_json::{Map, Value, json};
+use toml_parser::lexer::TokenKind;
 
 use super::conflicts;
 use super::file_flags::FileFlags;
 use crate::text_file;
 
+const MAX_TOML_DEPTH: usize = 32;
 /// Two flags, with the names of their fields in the library. `agent` accepts both.
 const FIELD_NAMES: [(&str, &str); 2] = [BIND_NAME, SHOW_CRASHES];
 const BIND_NAME: (&str, &str) = ("bind_name", "bind_names");
@@ -118,8 +120,36 @@ fn parse(path: &Path, text: &str) -> Result<Map<String, Value>, String> {
         true => serde_json::from_str(text)
             .map_err(|error| with_hint(error.to_string()))
             .and_then(Unique::table),
+        false if toml_depth(text) > MAX_TOML_DEPTH => {
+            Err(with_hint(format!("a setting is nested more than {MAX_TOML_DEPTH} levels deep")))
+        }
         false => toml::from_str(text).map_err(|error| with_hint(toml_error(text, &error))),
     }
+}
+
+/// Returns how deeply a table header or entry nests. The parser limits dotted keys and inline tables
+/// separately, so their combination can overflow the stack.
+fn toml_depth(text: &str) -> usize {
+    let mut depth = 0;
+    let mut deepest = 0;
+    let mut open_brackets = Vec::new();
+    for token in toml_parser::Source::new(text).lex() {
+        match token.kind() {
+            TokenKind::Dot => depth += 1,
+            TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => {
+                depth += 1;
+                open_brackets.push(depth);
+            }
+            TokenKind::RightCurlyBracket | TokenKind::RightSquareBracket => {
+                open_brackets.pop();
+            }
+            TokenKind::Comma => depth = open_brackets.last().copied().unwrap_or(0),
+            TokenKind::Newline if open_brackets.is_empty() => depth = 0,
+            _ => {}
+        }
+        deepest = deepest.max(depth);
+    }
+    deepest
 }
 
 /// Returns an error text with the line number. The line itself is not repeated, because it may

@@ -33,6 +33,7 @@ use base64::prelude::BASE64_STANDARD;
 use futures::stream::{self, Stream, StreamExt};
 use memberlist::metrics::Metrics;
 use memberlist::{AnyTransport, Bytes, Memberlist};
+use memberlist_serf::Serf;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::broadcast::{self, WeakSender, error::RecvError};
@@ -125,9 +126,10 @@ impl Http {
     pub(crate) fn serve(
         self,
         node: Memberlist<AnyTransport>,
+        pool: Option<Serf<AnyTransport>>,
         is_public: bool,
     ) -> Result<Server, String> {
-        let site = Site::start(PageData::new(node, self.label), self.exporter)?;
+        let site = Site::start(PageData::new(node, pool, self.label), self.exporter)?;
         let (stop, stopped) = oneshot::channel::<()>();
         let limits = Limits { connections: MAX_CONNECTIONS, head_timeout: HEAD_TIMEOUT };
         // An error means that the sender was dropped, which also stops the server.
@@ -360,7 +362,7 @@ mod tests {
         let transport = AnyTransport::bind(&TransportConfig::new(TransportKind::Tcp, addr));
         let node = Memberlist::start(transport.unwrap(), Config::lan("a")).await.unwrap();
         let exporter = Exporter::new("a", "", Naming::Plain).unwrap();
-        let site = Site::start(PageData::new(node.clone(), String::new()), exporter).unwrap();
+        let site = Site::start(PageData::new(node.clone(), None, String::new()), exporter).unwrap();
         (node, site)
     }
 

@@ -1,20 +1,36 @@
 "use strict";
 // Names and meta come from other nodes. They are put into text nodes, never read as HTML.
 const MAX_EVENTS = 200, SAMPLES = 120, SVG = "http://www.w3.org/2000/svg";
+// A cell with more characters than this may wrap.
+const LONG_CELL = 24;
+// The agent sends a message every second.
+const SILENT_MS = 5000, RETRY_MS = 2000, MAX_PATIENCE_MS = 30000;
 const $ = (id) => document.getElementById(id);
 const members = new Map(), order = [];
 let own = "";
 
+// Escapes control characters and those that change the direction of text, as the terminal output
+// does.
+function clean(text) {
+  return text.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (c) => `\\u{${c.charCodeAt(0).toString(16)}}`);
+}
+
 function element(tag, className, text) {
   const made = document.createElement(tag);
   if (className) made.className = className;
-  if (text !== undefined) made.textContent = text;
+  if (text !== undefined) setText(made, text);
   return made;
 }
 
 // Replaces a text only if it has changed, so that the user's selection remains.
 function setText(node, text) {
-  if (node.textContent !== text) node.textContent = text;
+  const cleaned = clean(text);
+  if (node.textContent !== cleaned) node.textContent = cleaned;
+}
+
+function setCell(cell, text) {
+  setText(cell, text);
+  cell.classList.toggle("long", text.length > LONG_CELL);
 }
 
 // Shows an explanation from the library. Each line gets its own element, and some lines are
@@ -63,53 +79,69 @@ function rowOf(name) {
   button.type = "button";
   button.setAttribute("aria-expanded", "false");
   cells[0].append(button);
+  cells[0].classList.toggle("long", name.length > LONG_CELL);
   if (name === own) cells[0].append(element("span", "own", "this node"));
   const state = element("span"), word = element("span", "sign");
   state.append(word);
   const steadiness = element("span", "own suspect");
   cells[1].append(state, steadiness);
-  row.addEventListener("click", () => toggle(name));
+  // Dragging over a row selects its text, and ends with a click too.
+  row.addEventListener("click", (click) => {
+    if (click.target === button || window.getSelection().isCollapsed) toggle(name);
+  });
   return { row, button, state, word, steadiness, cells, why: null };
 }
 
-// Returns the index of a name in the sorted list, or the index at which to insert it.
-function indexOf(name) {
+// Returns the key by which `order` is sorted: troubled members first, and then by name.
+function keyOf({ name, state, steady }) {
+  return (state === "suspect" || state === "dead" || !steady ? "0" : "1") + name;
+}
+
+// Returns the index of a key in `order`, or the index at which to insert it.
+function indexOf(key) {
   let from = 0, to = order.length;
   while (from < to) {
     const middle = (from + to) >> 1;
-    if (order[middle] < name) from = middle + 1; else to = middle;
+    if (order[middle].key < key) from = middle + 1; else to = middle;
   }
   return from;
 }
 
+function place(entry) {
+  const key = keyOf(entry.member);
+  if (key === entry.key) return;
+  if (entry.key) order.splice(indexOf(entry.key), 1);
+  entry.key = key;
+  const at = indexOf(key);
+  $("members").insertBefore(entry.row, order[at]?.row ?? null);
+  if (entry.why) entry.row.after(entry.why);
+  order.splice(at, 0, entry);
+}
+
 function put(member) {
-  const known = members.get(member.name);
-  const entry = known || Object.assign(rowOf(member.name), { rtt: undefined });
+  const entry = members.get(member.name) || rowOf(member.name);
+  members.set(member.name, entry);
   entry.member = member;
   entry.since = performance.now() - 1000 * member.since_seconds;
-  if (member.rtt_ms !== undefined) entry.rtt = member.rtt_ms;
-  if (!known) {
-    const at = indexOf(member.name), next = order[at];
-    $("members").insertBefore(entry.row, next === undefined ? null : members.get(next).row);
-    members.set(member.name, entry);
-    order.splice(at, 0, member.name);
-  }
   show(entry);
 }
 
 function show(entry) {
   const { member, cells } = entry;
+  place(entry);
+  entry.row.hidden = !member.name.toLowerCase().includes($("filter").value.trim().toLowerCase());
+  if (entry.why) entry.why.hidden = entry.row.hidden;
   entry.state.className = member.state;
   setText(entry.word, member.state);
   setText(entry.steadiness, member.steady ? "" : "not steady");
   entry.steadiness.hidden = member.steady;
   setText(cells[2], span((performance.now() - entry.since) / 1000));
-  setText(cells[3], member.addr);
-  setText(cells[4], entry.rtt === undefined ? "" : entry.rtt.toFixed(2) + " ms");
+  setCell(cells[3], member.addr);
+  setText(cells[4], entry.rtt !== undefined && member.state === "alive" ? entry.rtt.toFixed(2) + " ms" : "");
   setText(cells[5], String(member.incarnation));
-  setText(cells[6], member.zone || "");
+  setCell(cells[6], member.zone || "");
   if (member.zone) $("members").parentElement.className = "zones";
-  setText(cells[7], metaOf(member));
+  setCell(cells[7], metaOf(member));
 }
 
 function forget(name) {
@@ -118,12 +150,11 @@ function forget(name) {
   if (entry.why) entry.why.remove();
   entry.row.remove();
   members.delete(name);
-  order.splice(indexOf(name), 1);
+  order.splice(indexOf(entry.key), 1);
 }
 
 function toggle(name) {
   const entry = members.get(name);
-  if (window.getSelection().toString()) return;
   if (entry.why) {
     entry.why.remove();
     entry.why = null;
@@ -134,12 +165,13 @@ function toggle(name) {
     cell.append(element("div", "words"));
     entry.why.append(cell);
     entry.row.after(entry.why);
-    explain(name);
+    explain(name, entry.why);
   }
   entry.button.setAttribute("aria-expanded", String(entry.why !== null));
 }
 
-async function explain(name) {
+// Fills the explanation inside `parent`.
+async function explain(name, parent) {
   let text;
   try {
     const answer = await fetch("explain/" + encodeURIComponent(name));
@@ -148,9 +180,11 @@ async function explain(name) {
   } catch {
     text = "the agent does not answer";
   }
-  const entry = members.get(name);
-  if (entry && entry.why) setLines(entry.why.querySelector(".words"), text);
+  const words = parent.querySelector(".words");
+  if (words) setLines(words, text);
 }
+
+$("filter").addEventListener("input", () => members.forEach(show));
 
 // ---- events
 
@@ -159,20 +193,39 @@ const STATES = { join: "alive", alive: "alive", suspect: "suspect", dead: "dead"
 function note(at, word, name, rest, state) {
   const date = at.toDateString() === new Date().toDateString() ? "" : at.toLocaleDateString() + " ";
   const item = element("li"), time = element("time", "", date + at.toLocaleTimeString([], { hour12: false }));
-  item.append(time, element("span", "word " + (state || ""), word), " ", element("span", "", name));
+  item.append(time, element("span", "word " + (state || ""), word), " ", element("span", "subject", name));
   if (rest) item.append(element("small", "", rest));
   $("events").prepend(item);
   while ($("events").childElementCount > MAX_EVENTS) $("events").lastChild.remove();
+  return item;
+}
+
+// Makes an event open its member's explanation, which outlasts the member's row.
+function explainOnClick(item, name) {
+  const button = element("button", "", name);
+  button.type = "button";
+  button.setAttribute("aria-expanded", "false");
+  item.querySelector(".subject").replaceWith(button);
+  item.addEventListener("click", (click) => {
+    const words = item.querySelector(".words");
+    if (click.target !== button && !window.getSelection().isCollapsed) return;
+    button.setAttribute("aria-expanded", String(!words));
+    if (words) return words.remove();
+    item.append(element("div", "words"));
+    explain(name, item);
+  });
 }
 
 const isAboutMember = (change) => change.addr && change.state && change.name;
 
 function list(change, at) {
   if (isAboutMember(change)) {
-    note(at, change.event, change.name, change.reason || (change.event === "update" ? metaOf(change) : ""),
-      STATES[change.event]);
+    const rest = change.reason || (change.event === "update" ? metaOf(change) : "");
+    explainOnClick(note(at, change.event, change.name, rest, STATES[change.event]), change.name);
   } else if (change.event === "forgotten") {
-    note(at, "forgotten", change.name);
+    explainOnClick(note(at, "forgotten", change.name), change.name);
+  } else if (change.event === "primary_key") {
+    note(at, "new key", change.key);
   } else if (change.event === "conflict") {
     const claim = "the member at " + change.addr + " has this name; " + change.other + " uses it too";
     note(at, "conflict", change.name, claim, "dead");
@@ -188,7 +241,8 @@ function list(change, at) {
 function changed(change) {
   if (isAboutMember(change)) {
     put(change);
-    if (members.get(change.name).why) explain(change.name);
+    const { why } = members.get(change.name);
+    if (why) explain(change.name, why);
   } else if (change.event === "forgotten") {
     forget(change.name);
   }
@@ -248,6 +302,8 @@ function sample(plot, rates) {
 
 // ---- messages from the agent
 
+const LEFT = "This node has left the cluster, so its list of members is out of date.";
+
 function expiry(what, date) {
   const seconds = (Date.parse(date) - Date.now()) / 1000;
   return seconds > 0 ? `${what} expires at ${date}, in ${span(seconds)}.` : `${what} expired at ${date}.`;
@@ -282,7 +338,8 @@ function counted(stats) {
   }
   setText($("score"), String(stats.health.score));
   $("score").className = stats.health.healthy ? "alive" : "suspect";
-  setLines($("health"), stats.health.text);
+  setLines($("health"), stats.has_left ? LEFT : stats.health.text);
+  showLink(stats.has_left ? "left" : "live", stats.has_left ? LEFT : "");
   showProblems(stats);
   showKey(stats.key);
   showCertificate(stats.certificate);
@@ -290,13 +347,13 @@ function counted(stats) {
   const drops = Object.entries(stats.drops).map(([reason, count]) => reason.replaceAll("_", " ") + " " + count);
   const dropped = drops.length ? "Dropped since the start: " + drops.join(", ") : "Nothing was dropped since the start.";
   setText($("drops"), dropped);
-  for (const [name, rtt] of stats.rtt_ms) {
-    const entry = members.get(name);
-    if (entry) entry.rtt = rtt;
-  }
-  members.forEach((entry, name) => { entry.member.steady = !stats.unsteady.includes(name); });
+  const rtts = new Map(stats.rtt_ms);
+  members.forEach((entry, name) => {
+    entry.rtt = rtts.get(name);
+    entry.member.steady = !stats.unsteady.includes(name);
+  });
   members.forEach(show);
-  if (!document.hidden) members.forEach((entry, name) => { if (entry.why) explain(name); });
+  if (!document.hidden) members.forEach((entry, name) => { if (entry.why) explain(name, entry.why); });
   const seconds = last ? stats.at_seconds - last.at_seconds : 0;
   if (seconds > 0.2) {
     const rate = (of) => (of(stats) - of(last)) / seconds;
@@ -311,7 +368,7 @@ function counted(stats) {
 
 function everything(state) {
   own = state.node.name;
-  document.title = own + " – memberlist";
+  document.title = clean(own) + " – memberlist";
   setText($("name"), own);
   setText($("about"), state.node.addr + " over " + state.node.transport
     + (state.node.cluster && " · cluster " + state.node.cluster) + " · memberlist " + state.node.version);
@@ -327,18 +384,48 @@ function everything(state) {
   }
 }
 
-function connected(yes) {
-  $("link").className = yes ? "dim" : "lost";
-  setText($("link"), yes ? "live" : "the agent does not answer; retrying");
+// ---- the connection
+
+let source = null, updatedAt = null, watchdog, patience = SILENT_MS;
+
+function showLink(word, notice) {
+  $("link").className = notice ? "lost" : "dim";
+  setText($("link"), word);
+  $("notice").hidden = !notice;
+  setText($("notice"), notice);
 }
 
-const source = new EventSource("events");
-source.addEventListener("snapshot", (message) => { connected(true); everything(JSON.parse(message.data)); });
-source.addEventListener("change", (message) => changed(JSON.parse(message.data)));
-source.addEventListener("stats", (message) => counted(JSON.parse(message.data)));
-source.addEventListener("error", () => {
-  connected(false);
-  // A browser does not retry after an error status: there are too many viewers, or the agent is
-  // stopping.
-  if (source.readyState === EventSource.CLOSED) setTimeout(() => location.reload(), 5000);
-});
+// A suspended agent or a cut link leaves the connection open, so silence counts as a failure too.
+function expectMessage() {
+  clearTimeout(watchdog);
+  watchdog = setTimeout(() => {
+    // On a slow link, the first message may just need more time.
+    patience = Math.min(2 * patience, MAX_PATIENCE_MS);
+    reconnect();
+  }, patience);
+}
+
+// Browsers give up after an error status, such as a proxy's 502, so the page retries by itself.
+function reconnect() {
+  source.close();
+  clearTimeout(watchdog);
+  setTimeout(connect, RETRY_MS);
+  const since = updatedAt ? ` The last update was at ${updatedAt.toLocaleString([], { hour12: false })}.` : "";
+  showLink("no response", `The agent doesn't respond.${since} Retrying.`);
+}
+
+function connect() {
+  source = new EventSource("events");
+  for (const [kind, handle] of [["snapshot", everything], ["change", changed], ["stats", counted]]) {
+    source.addEventListener(kind, (message) => {
+      updatedAt = new Date();
+      patience = SILENT_MS;
+      handle(JSON.parse(message.data));
+      expectMessage();
+    });
+  }
+  source.addEventListener("error", reconnect);
+  expectMessage();
+}
+
+connect();

@@ -4,13 +4,14 @@
 //! While there are viewers, it reads the counters of the node every second. A slow viewer loses
 //! messages and then receives the whole state again. It does not delay other viewers.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::response::sse;
 use memberlist::{AnyTransport, Closed, Event, Member, Memberlist, NodeId, NodeState};
+use memberlist_serf::{Serf, Subscription};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::broadcast;
@@ -20,6 +21,7 @@ use super::exporter::Exporter;
 use crate::node::counts;
 use crate::node::events::event_report;
 use crate::output::report::{MemberReport, Report};
+use crate::serf::pool::has_left;
 
 /// The number of messages that can wait for a viewer. A slower viewer loses the oldest ones.
 pub(crate) const BACKLOG: usize = 256;
@@ -69,6 +71,8 @@ struct MemberView {
 struct StatsView {
     /// The time since the page was started. Two of these values give the interval for a rate.
     at_seconds: f64,
+    /// Whether this node has left, so that its list of members no longer changes.
+    has_left: bool,
     health: HealthView,
     /// The number of members in each state.
     members: BTreeMap<String, usize>,
@@ -147,6 +151,7 @@ type NodeName = String;
 /// Produces the data of the status page for a node.
 pub(crate) struct PageData {
     pub(crate) node: Memberlist<AnyTransport>,
+    pool: Option<Serf<AnyTransport>>,
     /// The label of the cluster.
     label: String,
     started: Instant,
@@ -154,8 +159,39 @@ pub(crate) struct PageData {
 }
 
 impl PageData {
-    pub(crate) fn new(node: Memberlist<AnyTransport>, label: String) -> Self {
-        Self { node, label, started: Instant::now(), recent: Mutex::default() }
+    pub(crate) fn new(
+        node: Memberlist<AnyTransport>,
+        pool: Option<Serf<AnyTransport>>,
+        label: String,
+    ) -> Self {
+        Self { node, pool, label, started: Instant::now(), recent: Mutex::default() }
+    }
+
+    /// Returns the known members. Dead ones count as left if the Serf pool says so.
+    fn members(&self) -> Vec<Member> {
+        let in_pool = self.pool.iter().flat_map(Serf::members);
+        let left: HashSet<_> = in_pool.filter(has_left).map(|member| member.name).collect();
+        let mut members = self.node.known_members().to_vec();
+        for member in &mut members {
+            if member.state == NodeState::Dead && left.contains(member.name()) {
+                member.state = NodeState::Left;
+            }
+        }
+        members
+    }
+
+    /// Waits until the Serf pool marks a dead member as left, as `force-leave` does.
+    async fn next_removal(&self, events: Option<&mut Subscription>) -> Option<Event> {
+        let events = events?;
+        loop {
+            if let memberlist_serf::Event::Left(left) = events.next().await?
+                && let Some(mut member) = self.node.member(&left.name)
+                && member.state == NodeState::Dead
+            {
+                member.state = NodeState::Left;
+                return Some(Event::Left(member));
+            }
+        }
     }
 
     /// Returns the present state of the node. `missed` is the number of messages that the viewer
@@ -163,7 +199,7 @@ impl PageData {
     pub(crate) async fn snapshot(&self, missed: u64) -> Result<Snapshot, Closed> {
         let round_trips: HashMap<NodeId, Duration> =
             self.node.round_trips().await?.into_iter().collect();
-        let members = self.node.known_members();
+        let members = self.members();
         let view = |member: &Member| MemberView {
             own: member.id().as_str() == self.node.name(),
             since_seconds: member.since.elapsed().as_secs_f64(),
@@ -224,13 +260,14 @@ impl PageData {
         let mut members: BTreeMap<String, usize> =
             NodeState::ALL.map(|state| (state.to_string(), 0)).into_iter().collect();
         let mut unsteady = Vec::new();
-        for member in self.node.known_members().iter() {
+        for member in self.members() {
             unsteady.extend((!member.is_steady()).then(|| member.id().to_string()));
             *members.entry(member.state.to_string()).or_default() += 1;
         }
         let rtts = self.node.round_trips().await?.into_iter();
         Ok(StatsView {
             at_seconds: self.started.elapsed().as_secs_f64(),
+            has_left: self.node.local_member().is_some_and(|own| own.state == NodeState::Left),
             health: HealthView {
                 healthy: health.is_healthy(),
                 score: health.score,
@@ -264,6 +301,7 @@ impl PageData {
         viewers: broadcast::Sender<sse::Event>,
     ) {
         let mut events = self.node.subscribe();
+        let mut pool_events = self.pool.as_ref().map(Serf::subscribe);
         let mut ticks = interval(STATS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -272,6 +310,7 @@ impl PageData {
                     Some(event) => self.change(event).await,
                     None => return,
                 },
+                Some(event) = self.next_removal(pool_events.as_mut()) => self.change(event).await,
                 _ = ticks.tick() => {
                     exporter.run_upkeep();
                     match viewers.receiver_count() {

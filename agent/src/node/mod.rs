@@ -150,6 +150,7 @@ pub(crate) async fn counts(node: &Memberlist<AnyTransport>) -> Result<Counts, Cl
     let own_drops = [
         ("messages_dropped", node.drops().messages),
         ("streams_refused", node.drops().streams),
+        ("serf_events_missed", node.drops().serf_events),
         ("log_lines_dropped", log::dropped_lines()),
     ];
     Ok(Counts::new(

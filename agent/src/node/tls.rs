@@ -1,12 +1,11 @@
 //! The certificate files of an agent over QUIC or TCP. The transport reads them again when they
 //! change.
 
-use std::fs;
-
 use memberlist::quic::{self, Reload, TlsConfig, TlsError};
 
 use crate::output::Output;
 use crate::output::report::Report;
+use crate::text_file::read_settings;
 
 /// The certificate files of a node.
 #[derive(Clone, Debug)]
@@ -48,8 +47,8 @@ impl TlsFiles {
 
     /// Finds an empty file, since the errors about certificates don't name that cause.
     fn empty_file(&self) -> Option<String> {
-        let is_empty = |path| fs::read(path).is_ok_and(|bytes| bytes.trim_ascii().is_empty());
-        let path = self.files.paths().iter().find(|path| is_empty(path.to_path_buf()))?;
+        let is_empty = |path| read_settings(path).is_ok_and(|bytes| bytes.trim_ascii().is_empty());
+        let path = self.files.paths().iter().find(|path| is_empty(path.as_path()))?;
         Some(format!("{}: the file is empty", path.display()))
     }
 

@@ -434,7 +434,7 @@ impl Counts {
         (name, score, members): (String, u32, usize),
         stats: &Stats,
         transport: Vec<(&'static str, u64)>,
-        own_drops: [(&'static str, u64); 3],
+        own_drops: [(&'static str, u64); 4],
     ) -> Self {
         let counts = [
             ("packets_received", stats.packets_received),

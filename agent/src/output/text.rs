@@ -313,13 +313,14 @@ fn table(title: String, members: &[MemberReport], gone: &[MemberReport]) -> Stri
     let width = |of: fn(&MemberReport) -> usize| all().map(of).max().unwrap_or(0);
     let names = width(|member| clean(&member.name).chars().count());
     let addrs = width(|member| member.addr.to_string().len());
-    let zones = width(|member| member.zone.as_ref().map_or(0, |zone| zone.chars().count() + 2));
+    let zones =
+        width(|member| member.zone.as_ref().map_or(0, |zone| clean(zone).chars().count() + 2));
     let mut text = title;
     for member in all() {
         let name = clean(&member.name);
         let addr = member.addr.to_string();
         let meta = member.tags.as_ref().map_or_else(|| clean(&member.meta), tag_list);
-        let zone = member.zone.as_deref().unwrap_or_default();
+        let zone = clean(member.zone.as_deref().unwrap_or_default());
         let row =
             format!("  {name:<names$}  {addr:<addrs$}  {:<7}  {zone:<zones$}{meta}", member.state);
         text.push('\n');
@@ -356,4 +357,19 @@ fn with_tags_or_meta(
 fn tag_list(tags: &BTreeMap<String, String>) -> String {
     let tag = |(key, value): (&String, &String)| format!("{}={}", clean(key), clean(value));
     tags.iter().map(tag).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use memberlist::Member;
+
+    use super::*;
+
+    #[test]
+    fn a_zone_cannot_reverse_the_table() {
+        let member = Member::new("a".parse().unwrap(), ([10, 0, 0, 1], 7946).into());
+        let report = MemberReport { zone: Some("eu\u{202e}1".to_owned()), ..(&member).into() };
+        let text = table(String::new(), &[report], &[]);
+        assert!(text.ends_with(r"eu\u{202e}1"), "{text}");
+    }
 }

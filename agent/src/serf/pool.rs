@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use memberlist::{AnyTransport, Member, NodeState};
 use memberlist_serf::{Config, Event, Serf, StartError, Status, Subscription};
 use tokio::task::JoinHandle;
+use tracing::warn;
 
 use super::handlers::{self, Handler};
 use crate::output::Output;
@@ -42,10 +43,18 @@ pub(crate) async fn report(mut events: Subscription, output: Output) {
                 bytes: query.payload.len(),
                 text: lossy(&query.payload),
             },
+            Event::Missed(missed) => {
+                warn!(missed, "the output has missed events; read it faster");
+                continue;
+            }
             _ => continue,
         };
         output.send(report).await;
     }
+}
+
+pub(crate) fn has_left(member: &memberlist_serf::Member) -> bool {
+    matches!(member.status, Status::Leaving | Status::Left)
 }
 
 /// Returns the members that have failed or left.
@@ -55,8 +64,7 @@ pub(crate) async fn report(mut events: Subscription, output: Output) {
 pub(crate) fn gone(serf: &Serf<AnyTransport>, known: &[Member]) -> Vec<MemberReport> {
     let known: HashMap<_, _> = known.iter().map(|member| (member.id().as_str(), member)).collect();
     let report = |member: memberlist_serf::Member| {
-        let has_left = matches!(member.status, Status::Leaving | Status::Left);
-        let state = if has_left { NodeState::Left } else { NodeState::Dead };
+        let state = if has_left(&member) { NodeState::Left } else { NodeState::Dead };
         match known.get(member.name.as_str()) {
             Some(known) if known.state.is_live() => None,
             Some(&known) => {

@@ -120,6 +120,12 @@ impl<T: Transport> Memberlist<T> {
         self.inner.shared.context.drops.snapshot()
     }
 
+    /// Adds to [`Drops::serf_events`].
+    #[doc(hidden)]
+    pub fn count_missed_serf_events(&self, count: u64) {
+        self.inner.shared.context.drops.serf_events.add(count as usize);
+    }
+
     /// Wraps a task from a crate built on this node, so that a panic is logged and makes the node
     /// unhealthy.
     #[doc(hidden)]

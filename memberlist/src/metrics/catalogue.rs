@@ -440,6 +440,7 @@ fn by_drop_reason() -> Vec<Series> {
         Series::new(&["stream_refused"], |s| s.drops.streams),
         Series::new(&["message_repeated"], |s| s.drops.repeated),
         Series::new(&["path_too_narrow"], |s| s.drops.rerouted),
+        Series::new(&["serf_event_missed"], |s| s.drops.serf_events),
     ];
     DropReason::all().iter().map(of_protocol).chain(own).collect()
 }

@@ -77,7 +77,11 @@ impl ChannelError {
                 ExchangeError::Denied { peer, message: self.to_string() }
             }
             // These aren't caused by the peer's response, so they aren't `BadAnswer`.
-            Self::Io(_) | Self::GaveWay | Self::NoState | Self::Panicked => {
+            Self::Io(_)
+            | Self::GaveWay
+            | Self::NoState
+            | Self::Panicked
+            | Self::Layer(LayerError::Unsealed(_)) => {
                 ExchangeError::Io { peer, message: self.to_string(), refused: false }
             }
             Self::Stalled(timeout) | Self::NoMemory(timeout) => {

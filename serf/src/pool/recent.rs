@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 /// The deduplication window, in Lamport times.
 const TIMES: u64 = 512;
-/// Caps the total size of stored items, far above what a normal pool needs. Events and queries that
-/// don't fit are dropped.
-const MAX_BYTES: usize = 4 << 20;
+/// Caps the total size of stored items, above [`TIMES`] of the largest events that Serf allows.
+/// Beyond it, the window shrinks.
+const MAX_BYTES: usize = 8 << 20;
+/// The largest item that is sure to be stored.
+pub(crate) const MAX_ITEM_BYTES: usize = MAX_BYTES / 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Novelty {
@@ -24,11 +26,15 @@ pub(crate) struct Recent<T> {
     bytes: usize,
     /// Items before this time are ignored.
     pub(crate) since: u64,
+    /// Each time from this one on has an item that we should receive.
+    pub(crate) expected_since: Option<u64>,
+    /// How many such times left the window without an item.
+    missed: u64,
 }
 
 impl<T> Default for Recent<T> {
     fn default() -> Self {
-        Self { times: BTreeMap::new(), bytes: 0, since: 0 }
+        Self { times: BTreeMap::new(), bytes: 0, since: 0, expected_since: None, missed: 0 }
     }
 }
 
@@ -41,23 +47,39 @@ impl<T: PartialEq> Recent<T> {
         item: T,
         size: impl Fn(&T) -> usize,
     ) -> Novelty {
-        let oldest = now.saturating_sub(TIMES);
-        if time < self.since || time < oldest {
+        self.forget_before(now.saturating_sub(TIMES), &size);
+        if time < self.since {
             return Novelty::Old;
-        }
-        while let Some(first) = self.times.first_entry().filter(|first| *first.key() < oldest) {
-            self.bytes -= first.remove().iter().map(&size).sum::<usize>();
         }
         if self.times.get(&time).is_some_and(|items| items.contains(&item)) {
             return Novelty::Known;
         }
+
         let len = size(&item);
-        if self.bytes + len > MAX_BYTES {
-            return Novelty::Full;
+        while self.bytes + len > MAX_BYTES {
+            match self.times.first_key_value() {
+                Some((&oldest, _)) if oldest < time => self.forget_before(oldest + 1, &size),
+                _ => return Novelty::Full,
+            }
         }
         self.bytes += len;
         self.times.entry(time).or_default().push(item);
         Novelty::New
+    }
+
+    fn forget_before(&mut self, end: u64, size: impl Fn(&T) -> usize) {
+        let start = self.expected_since.map_or(end, |time| time.max(self.since)).min(end);
+        let received = self.times.range(start..end).count() as u64;
+        self.missed = self.missed.saturating_add(end - start - received);
+
+        self.since = self.since.max(end);
+        while let Some(first) = self.times.first_entry().filter(|first| *first.key() < end) {
+            self.bytes -= first.remove().iter().map(&size).sum::<usize>();
+        }
+    }
+
+    pub(crate) fn missed(&self) -> u64 {
+        self.missed
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &[T])> {
@@ -86,6 +108,16 @@ mod tests {
         let mut recent = Recent::default();
         assert_eq!(recent.add(1, 2, 0, |_| MAX_BYTES), Novelty::New);
         assert_eq!(recent.add(1, 2, 1, |_| 1), Novelty::Full);
-        assert_eq!(recent.add(600, 601, 1, |_| 1), Novelty::New);
+        assert_eq!(recent.add(2, 3, 1, |item| [MAX_BYTES, 1][*item]), Novelty::New);
+        assert_eq!(recent.add(1, 3, 0, |_| MAX_BYTES), Novelty::Old);
+    }
+
+    #[test]
+    fn expected_times_that_end_without_an_item_are_missed() {
+        let mut recent = Recent { expected_since: Some(10), ..Recent::default() };
+        for time in [3, 10, 12, 13 + TIMES, 11] {
+            recent.add(time, time + 1, "a", |_| 1);
+        }
+        assert_eq!(recent.missed(), 2, "11 and 13");
     }
 }

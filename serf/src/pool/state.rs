@@ -85,6 +85,7 @@ impl Pool {
         self.query_clock.witness(state.query_time.saturating_sub(1));
         self.merge_members(&state, sender, now);
         self.old_events.has_merged_state = true;
+        self.past_events.expected_since.get_or_insert(state.event_time.max(1));
         if sender == Sender::Seed && self.old_events.join_seed() {
             self.past_events.since = self.past_events.since.max(state.event_time);
         }

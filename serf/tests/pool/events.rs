@@ -1,9 +1,9 @@
 //! User events.
 
-use memberlist_serf::{Event, SendError};
+use memberlist_serf::{Event, SendError, Status};
 use tokio::time::sleep;
 
-use crate::net::{Events, GOSSIP_TIME, Net, addr, config, run_push_pulls};
+use crate::net::{Events, GOSSIP_TIME, Net, addr, config, run_push_pulls, wait_for};
 
 /// Serf: `TestSerf_eventsUser`.
 #[tokio::test(start_paused = true)]
@@ -52,4 +52,52 @@ async fn a_new_member_receives_earlier_events_unless_it_ignores_them() {
         run_push_pulls(&[&first, &second]).await;
         assert_eq!(events.names().await, expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_member_receives_the_events_that_it_missed() {
+    let net = Net::new();
+    let [first, second] = net.pool_with(|config| config.ignore_old_events = true).await;
+    let mut events = Events::of(&first);
+    net.0.partition(&[addr(1)], &[addr(2)]);
+    wait_for(&[&first], "n2", Status::Failed).await;
+    wait_for(&[&second], "n1", Status::Failed).await;
+    second.send_event("missed", "").unwrap();
+
+    // Only the first member may reconnect, which is a join through a seed.
+    second.memberlist().stop_reconnecting("n1").await.unwrap();
+    net.0.heal();
+    wait_for(&[&first], "n2", Status::Alive).await;
+    run_push_pulls(&[&first, &second]).await;
+    assert_eq!(events.names().await, ["missed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_window_of_large_events_is_delivered() {
+    let all = Net::new().pool_with::<2>(|config| config.max_event_bytes = 9000).await;
+    let subscriptions = all.each_ref().map(Events::of);
+    for number in 0..500 {
+        all[0].send_event(&number.to_string(), vec![0; 8900]).unwrap();
+    }
+    run_push_pulls(&all.each_ref()).await;
+    for mut events in subscriptions {
+        assert_eq!(events.names().await.len(), 500);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_that_a_burst_displaces_are_counted() {
+    let net = Net::new();
+    let [first, second] = net.pool().await;
+    let mut events = Events::of(&second);
+    for number in 0..2000 {
+        first.send_event(&number.to_string(), "").unwrap();
+    }
+    let late = net.join(3, config(3), 1).await;
+    run_push_pulls(&[&first, &second, &late]).await;
+
+    let missed = 2000 - events.names().await.len() as u64;
+    assert!(missed > 0);
+    assert_eq!([&first, &second, &late].map(|node| node.drops().missed_events), [0, missed, 0]);
+    assert_eq!(second.memberlist().drops().serf_events, missed);
 }

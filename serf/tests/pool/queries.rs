@@ -6,9 +6,9 @@ use bytes::Bytes;
 use memberlist::memory::LinkConfig;
 use memberlist_serf::wire::{Message, QueryResponse};
 use memberlist_serf::{Answer, Answers, Event, Query, QueryOptions, SendError, Subscription};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::net::{BOUND, Events, GOSSIP_TIME, Net, Node, addr, delayed, tags};
+use crate::net::{BOUND, Events, GOSSIP_TIME, Net, Node, addr, delayed, leave, tags};
 
 async fn next_query(events: &mut Subscription) -> Option<Query> {
     loop {
@@ -151,4 +151,35 @@ async fn an_answer_after_the_deadline_is_refused() {
     let query = next_query(&mut events).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     assert!(matches!(node.respond(&query, ""), Err(SendError::TooLate)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_events_delays_no_query() {
+    let all = Net::new().pool::<3>().await;
+    all.iter().for_each(echo);
+    let answers = all[0].query("load", "hi", &QueryOptions::default()).unwrap();
+    for number in 0..400 {
+        all[0].send_event(&number.to_string(), vec![0; 400]).unwrap();
+    }
+    assert_eq!(lines(answers).await, ["n1 hi", "n2 hi", "n3 hi"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_can_exceed_a_packet() {
+    let [first, second] = Net::new().pool_with(|config| config.max_answer_bytes = 9000).await;
+    let mut events = second.subscribe();
+    let answers = first.query("load", "", &QueryOptions::default()).unwrap();
+    second.respond(&next_query(&mut events).await.unwrap(), "x".repeat(8000)).unwrap();
+    assert_eq!(lines(answers).await, [format!("n2 {}", "x".repeat(8000))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_left_do_not_lengthen_a_query() {
+    let [first, others @ ..] = Net::new().pool::<10>().await;
+    for node in others {
+        leave(node).await;
+    }
+    let start = Instant::now();
+    lines(first.query("load", "", &QueryOptions::default()).unwrap()).await;
+    assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
 }

@@ -1,11 +1,11 @@
-//! The agent when the disk of its standard output is full.
+//! The agent when a disk is full.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStderr, Command, Stdio};
 
 use memberlist_tests::process::{events, wait_for_end};
-use memberlist_tests::program::{Agent, TempDir, program};
+use memberlist_tests::program::{Agent, KEY, TempDir, program};
 use serde_json::Value;
 
 use crate::output::log_of;
@@ -42,26 +42,28 @@ fn an_agent_whose_output_is_full_stays_a_member() {
     assert_eq!(wait_for_end(&mut b).code(), Some(1));
 }
 
-/// Starts an agent that writes to a disk of 64 KiB, of which 4 KiB are free.
+/// Mounts a disk of 64 KiB and 8 inodes, and runs a shell `script` with the disk as `$0` and the
+/// agent's command line as `$@`.
 ///
 /// The disk is in a mount namespace of the agent. Returns `None` if that is not allowed.
-fn start_on_small_disk(disk: &str) -> Option<Child> {
+fn start_on_small_disk(disk: &str, script: &str, command: &str) -> Option<Child> {
+    fs::create_dir(disk).unwrap();
     let unshare = ["--map-root-user", "--mount"];
-    let mount = r#"mount -t tmpfs -o size=64k tmpfs "$0""#;
+    let mount = r#"mount -t tmpfs -o size=64k,nr_inodes=8 tmpfs "$0""#;
     let allowed = Command::new("unshare").args(unshare).args(["sh", "-c", mount, disk]).output();
     if !allowed.is_ok_and(|done| done.status.success()) {
         memberlist_tests::skip::report("user-namespaces");
         return None;
     }
-    let start =
-        format!(r#"{mount} && head -c 61440 /dev/zero > "$0/other" && exec "$@" > "$0/lines""#);
+    let start = format!("{mount} && {script}");
     let child = Command::new("unshare")
         .args(unshare)
         .args(["sh", "-c", &start, disk])
         .arg(program())
-        .args(["--name", "a", "--bind", "127.0.0.1:0", "--json"])
+        .args([command, "--name", "a", "--bind", "127.0.0.1:0", "--json"])
         .env_remove("RUST_LOG")
         .stdin(Stdio::piped())
+        .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn();
     Some(child.unwrap())
@@ -71,8 +73,8 @@ fn start_on_small_disk(disk: &str) -> Option<Child> {
 fn lines_lost_on_a_full_disk_are_counted_once_it_has_space() {
     let dir = TempDir::new("full");
     let disk = dir.file("disk");
-    fs::create_dir(&disk).unwrap();
-    let Some(mut agent) = start_on_small_disk(&disk) else { return };
+    let script = r#"head -c 61440 /dev/zero > "$0/other" && exec "$@" > "$0/lines""#;
+    let Some(mut agent) = start_on_small_disk(&disk, script, "run") else { return };
     let mut log = log_of(&mut agent);
     let mut input = agent.stdin.take().unwrap();
     let in_namespace = |file: &str| format!("/proc/{}/root{disk}/{file}", agent.id());
@@ -94,4 +96,24 @@ fn lines_lost_on_a_full_disk_are_counted_once_it_has_space() {
     assert_eq!(events(&lines).last(), Some(&"members"), "{text}");
     input.write_all(b"quit\n").unwrap();
     assert_eq!(wait_for_end(&mut agent).code(), Some(0));
+}
+
+#[test]
+fn an_agent_starts_with_its_files_on_a_full_disk() {
+    let keyring = format!("[\"{KEY}\"]");
+    for (command, content, flags) in
+        [("serf", "clock: 1", "--snapshot"), ("run", &keyring, "--rotate-every 1h --keyring")]
+    {
+        let dir = TempDir::new("full-start");
+        let script = format!(
+            r#"cd "$0" && echo '{content}' > file && touch 1 2 3 4 5 6 && exec "$@" {flags} file"#
+        );
+        let Some(mut agent) = start_on_small_disk(&dir.file("disk"), &script, command) else {
+            return;
+        };
+        let mut log = log_of(&mut agent);
+        logged(&mut log, "until the disk has space");
+        agent.stdin.take().unwrap().write_all(b"quit\n").unwrap();
+        assert_eq!(wait_for_end(&mut agent).code(), Some(0), "{command}");
+    }
 }

@@ -16,6 +16,7 @@ mod habits;
 mod hosts;
 mod join_key;
 mod keys;
+mod large_hello;
 mod names;
 mod namespaces;
 mod narrow_path;

@@ -136,6 +136,10 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
         ("[agent]\nname = \"b\"\n", "`agent.name` belongs at the top"),
         ("[agent]\nbind = { x = 1 }\n", "`agent.bind`"),
         ("name = \n", "line 1"),
+        (
+            &format!("a={}1{}", format!("{{{}a=", "a.".repeat(70)).repeat(70), "}".repeat(70)),
+            "nested",
+        ),
     ];
     for (settings, expected) in cases {
         fs::write(&file, settings).unwrap();
@@ -146,13 +150,11 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
     }
     fs::write(&file, "lable = \"x\"\n").unwrap();
     let unbound = text(&run_to_end(&["--config", &file]).stderr);
-    for part in ["--name is missing", "--bind is missing", "`lable`: unknown field"] {
+    for part in ["--bind is missing", "`lable`: unknown field"] {
         assert!(unbound.contains(part), "{part}: {unbound}");
     }
     let missing = run_to_end(&["--name", "q", "--config", &dir.file("none.toml")]);
     assert!(text(&missing.stderr).contains("none.toml"));
-    let unnamed = run_to_end(&["--bind", "127.0.0.1:0"]);
-    assert!(text(&unnamed.stderr).contains("--name is missing"));
 }
 
 #[test]

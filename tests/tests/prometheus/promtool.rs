@@ -8,7 +8,9 @@ use memberlist::metrics::{CATALOGUE, Metric, MetricKind};
 use memberlist_tests::prometheus::Naming;
 use serde_json::{Value, json};
 
-use crate::documents::{QUIC_CONNECTIONS, dashboard_queries, panel_query, with_other_names};
+use crate::documents::{
+    QUIC_CONNECTIONS, dashboard_queries, document_path, panel_query, with_other_names,
+};
 use crate::names::page;
 
 const MINUTES: usize = 30;
@@ -199,6 +201,33 @@ fn the_dashboard_counts_whole_members() {
     // Between two scrapes, `increase` would extrapolate.
     let query = format!("max_over_time(({})[15m:5s])", panel_query("Members lost", "lost"));
     assert_sample(&series, &query, "{}", 1);
+}
+
+/// Behind OTLP or federation, the series of a stopped node isn't marked as stale.
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn scaling_in_raises_no_alert_if_series_just_end() {
+    // Six of ten nodes leave, one every second scrape.
+    let leaves_at = |node: usize| if node < 6 { 24 + 2 * node } else { 80 };
+    let members_at = |scrape: usize| (0..10).filter(|node| scrape < leaves_at(*node)).count();
+    let mut series = Vec::new();
+    for node in 0..10 {
+        let mut add = |start: &str, value: &dyn Fn(usize) -> usize| {
+            let values: Vec<_> = (0..leaves_at(node)).map(|at| value(at).to_string()).collect();
+            let name = format!("memberlist_{start}cluster='blue',node='n{node}'}}");
+            series.push(json!({"series": name, "values": values.join(" ")}));
+        };
+        add("members{state='alive',", &members_at);
+        add("probes_started{", &|scrape| scrape);
+    }
+
+    let fired = "max_over_time(ALERTS{alertstate='firing'}[20m])";
+    let check = json!({"expr": fired, "eval_time": "19m", "exp_samples": []});
+    test_rules(&json!({
+        "rule_files": [document_path("alerts.yml")],
+        "evaluation_interval": "15s",
+        "tests": [{"interval": "15s", "input_series": series, "promql_expr_test": [check]}],
+    }));
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ impl FileSync {
         Self { content, ..Self::default() }
     }
 
-    pub(super) fn note_change(&mut self) {
+    pub(crate) fn note_change(&mut self) {
         self.made += 1;
     }
 

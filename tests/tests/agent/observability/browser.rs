@@ -1,10 +1,33 @@
 //! The agent's page in a real browser.
 
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use memberlist_tests::program::KEY;
+
 use super::devtools::{Browser, browser};
 use super::http::start;
+use crate::serf::start_member;
 
 const HOSTILE_NAME: &str = "<img/src=x/onerror=window.hacked=1>";
 const HOSTILE_META: &str = "<script>window.hacked=1</script>";
+
+const HAS_NOTICE: &str = "document.getElementById('notice').checkVisibility()";
+const IS_LIVE: &str = "document.getElementById('link').innerText === 'live'";
+
+fn open(http: &str) -> Browser {
+    let mut page =
+        Browser::start(browser().expect("chromium or chromium-browser must be installed"));
+    page.open(&format!("http://{http}/"));
+    page.until("a connection", IS_LIVE);
+    page
+}
+
+fn notice_has(text: &str) -> String {
+    format!("{HAS_NOTICE} && document.getElementById('notice').innerText.includes({text:?})")
+}
 
 /// Returns the expression for the row of a member.
 fn row(name: &str) -> String {
@@ -31,13 +54,11 @@ fn points(line: &str) -> String {
 #[test]
 #[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
 fn the_page_shows_the_state_of_a_running_agent() {
-    let program = browser().expect("chromium or chromium-browser must be installed");
     let (a, http) = start("a", &["--label", "blue", "--meta", "zone=east rack=12"]);
     let flags = ["--label", "blue", "--join", &a.addr];
     let (mut b, _) = start("b", &[&flags[..], &["--meta", "zone=west rack=3"]].concat());
     b.event("joined");
-    let mut page = Browser::start(program);
-    page.open(&format!("http://{http}/"));
+    let mut page = open(&http);
     members_are_shown_and_explained(&mut page);
     page.until("an event from before the page was opened", &has_event("join b"));
     plots_are_updated(&mut page);
@@ -71,9 +92,7 @@ fn the_page_shows_the_key_and_the_expiry_of_the_certificate() {
     let key = crate::keys::keygen(&[]);
     let (_a, http) =
         start("a", &["--transport", "quic", "--tls-dir", &format!("{out}/a"), "--key", &key]);
-    let mut page =
-        Browser::start(browser().expect("chromium or chromium-browser must be installed"));
-    page.open(&format!("http://{http}/"));
+    let mut page = open(&http);
     page.until(
         "the expiry",
         "/The certificate expires at .*, in 90.0 d/.test(document.body.innerText)",
@@ -81,6 +100,133 @@ fn the_page_shows_the_key_and_the_expiry_of_the_certificate() {
     let text = format!("Key {} has been in use for", crate::keys::fingerprint(&key));
     page.until("the key", &format!("document.body.innerText.includes('{text}')"));
     assert_eq!(page.errors, [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn the_page_reports_a_suspended_agent_and_one_that_has_left() {
+    let (mut a, http) = start("a", &[]);
+    let mut page = open(&http);
+    a.signal("STOP");
+    page.until("the notice", &notice_has("The last update was at"));
+    page.screenshot("suspended", (390, 400), "light");
+    let top = "scrollTo(0, 500); [scrollY > 0, document.getElementById('notice').getBoundingClientRect().top]";
+    assert_eq!(page.eval(top), serde_json::json!([true, 0]));
+
+    a.signal("CONT");
+    page.until("the recovery", &format!("{IS_LIVE} && !{HAS_NOTICE}"));
+    a.say("leave");
+    page.until("the leave", &notice_has("This node has left"));
+    assert_eq!(page.eval("document.body.innerText.includes('healthy')"), false);
+}
+
+/// Forwards a connection, or responds with 502 if the agent is down.
+fn forward(mut client: TcpStream, to: &str) -> io::Result<()> {
+    let Ok(mut agent) = TcpStream::connect(to) else {
+        let _request = client.read(&mut [0; 4096])?;
+        return client.write_all(b"HTTP/1.0 502 Bad Gateway\r\n\r\n");
+    };
+    let (mut from_client, mut to_agent) = (client.try_clone()?, agent.try_clone()?);
+    thread::spawn(move || io::copy(&mut from_client, &mut to_agent));
+    io::copy(&mut agent, &mut client).and(client.shutdown(Shutdown::Both))
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn the_page_keeps_retrying_behind_a_proxy_and_forgets_old_round_trips() {
+    let (a, http) = start("a", &[]);
+    let (b, _) = start("b", &["--join", &a.addr]);
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = proxy.local_addr().unwrap().to_string();
+    let upstream = Arc::new(Mutex::new(http));
+    let current = Arc::clone(&upstream);
+    thread::spawn(move || {
+        for client in proxy.incoming() {
+            let to = current.lock().unwrap().clone();
+            thread::spawn(move || forward(client?, &to));
+        }
+    });
+    let mut page = open(&at);
+    page.until("the round trip", &format!("{}.cells[4].innerText !== ''", row("b")));
+
+    drop((a, b));
+    let rejected =
+        "performance.getEntriesByType('resource').filter((it) => it.responseStatus === 502)";
+    page.until("several retries", &format!("{HAS_NOTICE} && {rejected}.length >= 4"));
+    let (_b, http) = start("b", &[]);
+    *upstream.lock().unwrap() = http;
+    page.until("the recovery", &format!("{IS_LIVE} && !{HAS_NOTICE}"));
+    assert_eq!(page.eval(&format!("{}.cells[4].innerText", row("b"))), "");
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn only_a_long_cell_wraps() {
+    let (first, http) = start("web-prod-01", &["--zone", "eu-west-1a", "--meta", "role=web"]);
+    let flags = ["--zone", "eu-west-1b", "--join", &first.addr, "--meta", &"x".repeat(200)];
+    let _second = start("web-prod-02", &flags);
+    let mut page = open(&http);
+    page.until("the second member", &is("web-prod-02", "alive"));
+
+    let wrapped = "[...document.querySelectorAll('tr.member td')].filter((cell) => { \
+        const range = new Range(); range.selectNodeContents(cell); \
+        return range.getBoundingClientRect().height > 30; }).map((cell) => cell.innerText.length)";
+    let fits = "document.querySelector('table').offsetWidth <= document.querySelector('.scroll').offsetWidth";
+    for width in [844, 1024, 1280] {
+        page.screenshot(&format!("wrap-{width}"), (width, 900), "light");
+        assert_eq!(page.eval(wrapped), serde_json::json!([200]), "{width}");
+        assert_eq!(page.eval(fits), true, "{width}");
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn a_troubled_member_is_easy_to_find_and_to_explain() {
+    let (mut a, http) = start("a", &["--key", KEY, "--meta", "left\u{202e}right"]);
+    let (z, _) = start("z", &["--key", KEY, "--join", &a.addr]);
+    let mut page = open(&http);
+    page.until("z alive", &is("z", "alive"));
+    assert_eq!(page.eval(&format!("{}.cells[7].innerText", row("a"))), r"left\u{202e}right");
+    a.say("keys rotate --force");
+    page.until("the new key", &has_event("new key"));
+
+    page.eval("getSelection().selectAllChildren(document.querySelector('h1'))");
+    page.click(&format!("{}.querySelector('button')", row("a")));
+    page.until("a's explanation", "document.querySelector('tr.why').innerText.includes('a at')");
+
+    drop(z);
+    page.until("z dead", &is("z", "dead"));
+    let shown =
+        "[...document.querySelectorAll('tr.member:not([hidden])')].map((row) => row.dataset.name)";
+    assert_eq!(page.eval(shown), serde_json::json!(["z", "a"]));
+    assert_eq!(page.eval(&format!("{}.cells[4].innerText", row("z"))), "");
+    page.click("document.getElementById('filter')");
+    page.call("Input.insertText", &serde_json::json!({ "text": "A" }));
+    assert_eq!(page.eval(shown), serde_json::json!(["a"]));
+
+    page.until("z forgotten", &has_event("forgotten z"));
+    page.click("document.querySelector('#events .dead ~ button')");
+    page.until(
+        "z's explanation",
+        "document.querySelector('#events .words').innerText.includes('dead')",
+    );
+    assert_eq!(page.errors, [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn a_member_that_was_forced_to_leave_is_shown_as_left() {
+    let mut a = start_member("a", &["--http", "127.0.0.1:0"]);
+    let http = a.ask("info", "info")["http"].as_str().unwrap().to_owned();
+    let b = start_member("b", &["--join", &a.addr]);
+    let mut page = open(&http);
+    page.until("b alive", &is("b", "alive"));
+    drop(b);
+    page.until("b dead", &is("b", "dead"));
+
+    a.say("force-leave b");
+    page.until("b left", &is("b", "left"));
+    page.until("the count", "document.getElementById('count-left').innerText === '1'");
 }
 
 fn members_are_shown_and_explained(page: &mut Browser) {

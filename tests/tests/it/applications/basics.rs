@@ -86,6 +86,25 @@ async fn in_a_mixed_cluster_only_the_format_of_go_has_no_handler() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_largest_encrypted_message_in_gos_format_arrives() {
+    const LIMIT: usize = (20 << 20) - 64;
+    let cluster = Cluster::in_memory(1);
+    let mut nodes = Vec::new();
+    for number in 0..2 {
+        let (mut builder, messages) = builder(number).messages();
+        builder.config().protocol.wire_format = WireFormat::Hashicorp;
+        let keyring = memberlist::security::Keyring::new(memberlist_tests::keys::key(1));
+        builder.config().encryption = Some(memberlist::Encryption::new(keyring));
+        nodes.push((cluster.start_and_join(number, builder).await, messages));
+    }
+
+    let error = nodes[1].0.send_reliable("n0", vec![0; LIMIT + 1]).await.unwrap_err();
+    assert!(matches!(error, memberlist::SendError::TooLarge { limit: LIMIT, .. }), "{error}");
+    nodes[1].0.send_reliable("n0", vec![0; LIMIT]).await.unwrap();
+    assert_eq!(nodes[0].1.next().await.unwrap().payload.len(), LIMIT);
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_requests_free_their_streams_and_do_not_reach_the_handler() {
     let cluster = Cluster::in_memory(1);
     let (mut server, mut requests) = builder(0).requests();

@@ -132,6 +132,29 @@ async fn members_that_encrypt_with_a_removed_key_return_to_a_common_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_start_finishes_an_interrupted_removal_if_the_file_is_writable() {
+    for is_writable in [true, false] {
+        let mut cluster = cluster(2).await;
+        cluster.keys(0).rotate_to(key(2)).await.unwrap();
+        cluster.crash(1).await;
+        let file = cluster.keyring_file(1);
+        let leftover =
+            file.with_file_name(format!(".{}.{:016x}", file.file_name().unwrap().display(), 7));
+        KeyringFile::save(&file, &[key(2), key(1)]).unwrap();
+        fs::copy(&file, &leftover).unwrap();
+        let mut permissions = fs::metadata(&file).unwrap().permissions();
+        permissions.set_readonly(!is_writable);
+        fs::set_permissions(&file, permissions).unwrap();
+
+        cluster.start_member(1).await;
+        sleep(MINUTE).await;
+        assert_eq!(cluster.stored(1).contains(&fingerprint(1)), !is_writable);
+        assert_eq!(cluster.keys(1).status().reload_error.is_none(), is_writable);
+        assert!(!leftover.exists());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_keyring_file_is_reported_and_brings_no_key_back() {
     let mut cluster = cluster(3).await;
     cluster.keys(0).rotate_to(key(2)).await.unwrap();

@@ -26,6 +26,19 @@ pub(super) async fn a_killed_process_is_lost() -> Scraper {
     scraper
 }
 
+pub(super) async fn a_cluster_without_running_members_is_silent() -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let cluster = Cluster::in_memory(1);
+    let nodes = scraper.joined(&cluster, 3).await;
+    scraper.run(5).await;
+
+    for node in &nodes {
+        scraper.kill(node).await;
+    }
+    scraper.run(7).await;
+    scraper
+}
+
 pub(super) async fn an_unreachable_host_is_lost() -> Scraper {
     let mut scraper = Scraper::new(Clock::Virtual);
     let cluster = Cluster::in_memory(1);
