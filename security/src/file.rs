@@ -299,7 +299,6 @@ fn open_to_others(_: &fs::Metadata) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
     use crate::key::KeySize;

@@ -7,7 +7,7 @@ use std::fs::File;
 use futures::future::try_join_all;
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::descriptors;
-use memberlist::{Builder, Config, RequestError, Transport};
+use memberlist::{Config, RequestError, Transport};
 use memberlist_tests::cluster::with_reader;
 use memberlist_tests::program::{Agent, program};
 use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode, agree, until};

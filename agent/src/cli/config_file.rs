@@ -127,8 +127,8 @@ fn parse(path: &Path, text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-/// Returns how deeply a table header or entry nests. The parser limits dotted keys and inline tables
-/// separately, so their combination can overflow the stack.
+/// Returns how deeply a table header or entry nests. The parser limits dotted keys and inline
+/// tables separately, so their combination can overflow the stack.
 fn toml_depth(text: &str) -> usize {
     let mut depth = 0;
     let mut deepest = 0;

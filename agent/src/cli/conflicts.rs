@@ -123,8 +123,8 @@ mod tests {
         flags.sort();
         assert_eq!(
             flags.join(" "),
-            "event_handler http http_public json max_answer_bytes max_event_bytes max_query_bytes no_name_resolution \
-             recommended_metric_names replay snapshot socket state tombstone_timeout"
+            "classical_key_exchange event_handler http http_public json max_answer_bytes max_event_bytes \
+             max_query_bytes no_name_resolution recommended_metric_names replay snapshot socket state tombstone_timeout"
         );
     }
 }

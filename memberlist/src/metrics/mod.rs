@@ -51,7 +51,7 @@ pub struct Metrics {
     ///
     /// Nodes that share a recorder need distinct labels. A label that collides with one of a
     /// metric's own gets a prefix, so `role` becomes `node_role`.
-    #[cfg_attr(feature = "serde", serde(with = "crate::config::serde::fields::pairs"))]
+    #[cfg_attr(feature = "serde", serde(with = "crate::serde_fields::pairs"))]
     pub labels: Vec<(String, String)>,
     /// A `metrics` 0.24 recorder for this node only. Default: the global recorder at node startup.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -59,7 +59,7 @@ pub struct Metrics {
     /// The minimum interval between counter and gauge updates. Default: 5 s.
     ///
     /// Zero updates them after every event. An update takes a few microseconds.
-    #[cfg_attr(feature = "serde", serde(with = "crate::config::serde::fields::duration"))]
+    #[cfg_attr(feature = "serde", serde(with = "crate::serde_fields::duration"))]
     pub interval: Duration,
     #[cfg_attr(feature = "serde", serde(skip))]
     scope: Option<Scope>,

@@ -8,7 +8,6 @@ pub(crate) struct Target {
     pub(crate) port: u16,
     /// The SRV weight: the relative chance of being contacted first within the group.
     pub(crate) weight: u16,
-    #[cfg_attr(not(feature = "dns"), expect(dead_code, reason = "only `dns` has SRV records"))]
     pub(crate) is_from_srv: bool,
 }
 

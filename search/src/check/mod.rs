@@ -54,9 +54,9 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 ///
 /// A promise between two members holds while they *reach* each other: their link loses at most 10 %
 /// of its packets, neither host is paused or throttled, and their keys fit. Two round trips must
-/// also fit into `stream_timeout`. `NewIsListed`, `NoWrongDeath` and `MemberStatesAgree` even apply if only
-/// packets or only streams pass. Without packets, the two round trips of a ping over a stream must
-/// fit into its probe.
+/// also fit into `stream_timeout`. `NewIsListed`, `NoWrongDeath` and `MemberStatesAgree` even apply
+/// if only packets or only streams pass. Without packets, the two round trips of a ping over a
+/// stream must fit into its probe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Promise {
     /// A node removes a stopped member. Without other faults, that takes at most 2 s after the

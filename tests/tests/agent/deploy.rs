@@ -41,14 +41,17 @@ fn the_systemd_unit_starts_an_agent_with_the_documented_settings() {
 
     let unit = deploy("memberlist-agent.service");
     let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
-    let values =
-        [("/etc/memberlist/agent.toml", &config), ("/run/memberlist-agent/agent.sock", &socket)];
+    let values = [
+        ("/etc/memberlist/agent.toml", config.as_str()),
+        ("/run/memberlist-agent/agent.sock", &socket),
+    ];
     let start = replaced(start, &values);
     let mut words = start.split(' ');
     assert_eq!(words.next(), Some("/usr/local/bin/memberlist-agent"));
     let mut command = Command::new(program());
     command.args(words).arg("--json");
-    let (_agent, ready) = Agent::spawn_with("host-1", command);
+    let mut agent = Agent::spawn_client("host", command);
+    let ready = agent.event("ready");
     let host_name = Command::new("uname").arg("-n").output().unwrap().stdout;
     assert_eq!(ready["name"], str::from_utf8(&host_name).unwrap().trim());
     assert!(ready["label"] == "production" && ready["key"].is_string(), "{ready}");

@@ -201,10 +201,8 @@ fn invalid_flags_are_rejected_with_one_line() {
     let label = "l".repeat(256);
     let quic = ["--transport", "quic"];
     let files = ["--tls-cert", "no such.pem", "--tls-key", "b", "--tls-ca", "c"];
-    let cases: [(&[&[&str]], &str); 53] = [
-        (&[], "--name"),
-        (&[&name], "--bind"),
-        (&[&bind], "--name"),
+    let cases: [(&[&[&str]], &str); 51] = [
+        (&[], "--bind"),
         (&[&bind, &["--name", ""]], "empty"),
         (&[&bind, &["--name", "a b"]], "one word"),
         (&[&bind, &["--name", "a\nb"]], "one word"),

@@ -2,9 +2,10 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
+use memberlist_tests::process::BOUND;
 use memberlist_tests::program::KEY;
 
 use super::devtools::{Browser, browser};
@@ -121,9 +122,10 @@ fn the_page_reports_a_suspended_agent_and_one_that_has_left() {
 }
 
 /// Forwards a connection, or responds with 502 if the agent is down.
-fn forward(mut client: TcpStream, to: &str) -> io::Result<()> {
+fn forward(mut client: TcpStream, to: &str, rejections: &mpsc::Sender<()>) -> io::Result<()> {
     let Ok(mut agent) = TcpStream::connect(to) else {
         let _request = client.read(&mut [0; 4096])?;
+        rejections.send(()).map_err(io::Error::other)?;
         return client.write_all(b"HTTP/1.0 502 Bad Gateway\r\n\r\n");
     };
     let (mut from_client, mut to_agent) = (client.try_clone()?, agent.try_clone()?);
@@ -140,19 +142,22 @@ fn the_page_keeps_retrying_behind_a_proxy_and_forgets_old_round_trips() {
     let at = proxy.local_addr().unwrap().to_string();
     let upstream = Arc::new(Mutex::new(http));
     let current = Arc::clone(&upstream);
+    let (rejections, rejected) = mpsc::channel();
     thread::spawn(move || {
         for client in proxy.incoming() {
             let to = current.lock().unwrap().clone();
-            thread::spawn(move || forward(client?, &to));
+            let rejections = rejections.clone();
+            thread::spawn(move || forward(client?, &to, &rejections));
         }
     });
     let mut page = open(&at);
     page.until("the round trip", &format!("{}.cells[4].innerText !== ''", row("b")));
 
     drop((a, b));
-    let rejected =
-        "performance.getEntriesByType('resource').filter((it) => it.responseStatus === 502)";
-    page.until("several retries", &format!("{HAS_NOTICE} && {rejected}.length >= 4"));
+    for _ in 0..4 {
+        rejected.recv_timeout(BOUND).expect("the page retries");
+    }
+    page.until("the notice", HAS_NOTICE);
     let (_b, http) = start("b", &[]);
     *upstream.lock().unwrap() = http;
     page.until("the recovery", &format!("{IS_LIVE} && !{HAS_NOTICE}"));
@@ -192,7 +197,10 @@ fn a_troubled_member_is_easy_to_find_and_to_explain() {
 
     page.eval("getSelection().selectAllChildren(document.querySelector('h1'))");
     page.click(&format!("{}.querySelector('button')", row("a")));
-    page.until("a's explanation", "document.querySelector('tr.why').innerText.includes('a at')");
+    page.until(
+        "a's explanation",
+        "document.querySelector('tr.why').innerText.includes('this node itself')",
+    );
 
     drop(z);
     page.until("z dead", &is("z", "dead"));

@@ -9,7 +9,7 @@ use memberlist::security::{KeySize, Keyring, SecretKey};
 use memberlist::{
     Builder, Bytes, Config, Encryption, IncomingRequests, LeaveError, RequestError, WireFormat,
 };
-use memberlist_tests::cluster::addr_on_one_host as addr;
+use memberlist_tests::cluster::{addr_on_one_host as addr, with_reader};
 use memberlist_tests::keys::keyring;
 use memberlist_tests::transport::{Hooks, Inner};
 use memberlist_tests::{Cluster, MAX_WAIT, TestNode, agree};
@@ -31,7 +31,7 @@ async fn nodes_with_queues(
     for i in 0..size {
         let mut config = Config::lan(format!("n{i}"));
         adjust(&mut config);
-        let (builder, requests) = Builder::new(config).requests();
+        let (builder, requests) = with_reader(config).requests();
         let node = cluster.start_at(addr(i), builder).await;
         if i > 0 {
             node.join(addr(0)).await.unwrap();

@@ -8,6 +8,7 @@ use futures::StreamExt;
 use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, Event, Memberlist, StartError, WaitError,
 };
+use memberlist_tests::cluster::with_reader;
 
 const BOUND: Duration = Duration::from_secs(60);
 

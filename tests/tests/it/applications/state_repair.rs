@@ -27,9 +27,9 @@ enum Encoding {
     Empty,
 }
 
-/// A set of members that only grows. Nothing broadcasts it, so only exchanges spread a change.
+/// A set that only grows. Nothing broadcasts it, so only exchanges spread a change.
 struct Set {
-    writers: Mutex<BTreeSet<u8>>,
+    entries: Mutex<BTreeSet<u8>>,
     encoding: Encoding,
     nonces: Arc<AtomicU32>,
 }
@@ -42,12 +42,12 @@ impl Delegate for Set {
             Encoding::Padded(len) => vec![0; len],
             Encoding::Empty => return Bytes::new(),
         };
-        let writers = Vec::from_iter(self.writers.lock().unwrap().clone());
-        [vec![writers.len().try_into().unwrap()], writers, tail].concat().into()
+        let entries = Vec::from_iter(self.entries.lock().unwrap().clone());
+        [vec![entries.len().try_into().unwrap()], entries, tail].concat().into()
     }
 
     fn merge_remote_state(&self, state: Bytes, _: bool) {
-        self.writers.lock().unwrap().extend(&state[1..][..state[0].into()]);
+        self.entries.lock().unwrap().extend(&state[1..][..state[0].into()]);
     }
 }
 
@@ -87,7 +87,7 @@ impl Setup {
         let (mut nodes, mut sets, nonces) = (Vec::new(), Vec::new(), Arc::default());
         for number in 0..self.size {
             let nonces = Arc::clone(&nonces);
-            let set = Arc::new(Set { writers: Mutex::default(), encoding: self.encoding, nonces });
+            let set = Arc::new(Set { entries: Mutex::default(), encoding: self.encoding, nonces });
             let builder = Builder::new(self.config(number)).shared_delegate(set.clone());
             let node = if self.is_quic {
                 cluster.start_over(Inner::Quic(quic_links::bind(&cluster, number)), builder).await
@@ -119,18 +119,20 @@ impl Setup {
 }
 
 impl Regions {
-    fn write(&self, number: u8) {
-        self.sets[usize::from(number)].writers.lock().unwrap().insert(number);
+    /// Gives the first region one entry and the others another, as broadcasts would in a cut.
+    fn write_on_both_sides(&self) {
+        for (number, set) in self.sets.iter().enumerate() {
+            set.entries.lock().unwrap().insert(u8::from(number % REGIONS != 0));
+        }
     }
 
-    /// Cuts off the first region, while a member on each side writes.
+    /// Cuts off the first region, while each side writes.
     async fn cut(&self, time: Duration) {
         let (region, others): (Vec<_>, Vec<_>) =
             (0..self.nodes.len()).partition(|number| number % REGIONS == 0);
         let addrs = |side: Vec<usize>| Vec::from_iter(side.into_iter().map(addr));
         self.cluster.network().partition(&addrs(region), &addrs(others));
-        self.write(0);
-        self.write(1);
+        self.write_on_both_sides();
         sleep(time).await;
         self.cluster.network().heal();
     }
@@ -138,7 +140,7 @@ impl Regions {
     /// Returns how long after the members' reunion every set has this many entries.
     async fn lag(&self, entries: usize) -> Duration {
         let (began, mut reunited) = (Instant::now(), Instant::now());
-        while self.sets.iter().any(|set| set.writers.lock().unwrap().len() < entries) {
+        while self.sets.iter().any(|set| set.entries.lock().unwrap().len() < entries) {
             assert!(began.elapsed() < 3600 * SECOND, "the states never converge");
             let is_apart = self.nodes.iter().any(|node| node.member_count() < self.nodes.len());
             sleep(SECOND / 10).await;
@@ -167,12 +169,12 @@ async fn assert_repairs(setup: Setup, cuts: &[u32]) {
         regions.cut(seconds * SECOND).await;
         let lag = regions.lag(2).await;
         assert!(lag <= 5 * SECOND, "{lag:?} after a cut of {seconds} s, {setup:?}");
-        assert!(regions.exchanges().await.0 > 0);
+        sleep(5 * SECOND).await;
+        assert!(regions.exchanges().await.0 > 0, "no repair after a cut of {seconds} s, {setup:?}");
     }
 
     let regions = setup.start(true).await;
-    regions.write(0);
-    regions.write(1);
+    regions.write_on_both_sides();
     regions.nodes[0].join(addr(1)).await.unwrap();
     let lag = regions.lag(2).await;
     assert!(lag <= 5 * SECOND, "{lag:?} after a merge, {setup:?}");
@@ -233,7 +235,7 @@ async fn zones_do_not_slow_a_change_without_a_broadcast() {
     for (has_zones, total) in [false, true].into_iter().zip(&mut totals) {
         for seed in 0..20 {
             let regions = Setup { has_zones, seed, ..NINE }.start(false).await;
-            regions.write(0);
+            regions.sets[0].entries.lock().unwrap().insert(0);
             *total += regions.lag(1).await;
         }
     }

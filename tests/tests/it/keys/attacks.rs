@@ -50,7 +50,8 @@ async fn replayed_requests_about_keys_have_no_effect() {
     assert_eq!(held(&victim), [fingerprint(1)]);
 }
 
-/// An attacker without a key sends a member's reliable message again, and can't answer the challenge.
+/// An attacker without a key sends a member's reliable message again, and can't answer the
+/// challenge.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replayed_message_is_not_delivered() {
     let cluster = Cluster::new(Setup::Net);

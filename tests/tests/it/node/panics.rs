@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use memberlist::transport::{Destination, OpenError, Wrapped, Wrapper};
-use memberlist::{
-    Builder, Delegate, Encryption, Finding, Memberlist, NodeState, Transport, UserMessage,
-};
+use memberlist::{Builder, Delegate, Encryption, Finding, NodeState, Transport, UserMessage};
 use memberlist_tests::cluster::{addr, until_state, with_reader};
 use memberlist_tests::keys::key;
 use memberlist_tests::transport::PanicOnce;

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use memberlist::Builder;
 use memberlist::net::NetConfig;
 use memberlist::transport::conformance::pace_paused_clock;
 use memberlist_tests::cluster::{start_net, with_reader};

@@ -16,7 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use memberlist::{Builder, Config, Encryption, SeedError};
-use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::cluster::{addr, builder, with_reader};
 use memberlist_tests::keys::{held, key};
 use memberlist_tests::{Cluster, TestNode};
 use tokio::task::JoinHandle;
@@ -377,7 +377,7 @@ async fn rotate_only_the_second_cluster(rotate_every: Option<Duration>) {
         let second = second_config(&config, key(1), vec![addr(10).to_string()]);
         assert_ne!(second.label, config.label);
         assert!(second.metrics.labels.contains(&("cluster".into(), second.label.clone())));
-        old.push(cluster.start_at(addr(number), Builder::new(config)).await);
+        old.push(cluster.start_at(addr(number), with_reader(config)).await);
         let transport = Over::Quic.bind(&cluster, 10 + number);
         new.push(cluster.start_over(transport, Builder::new(second)).await);
     }
