@@ -164,15 +164,37 @@ async fn a_burst_within_its_timeout_completes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_overloaded_handler_keeps_its_capacity_if_a_round_trip_takes_most_of_the_timeout() {
+    let [_, wan] = Site::both();
+    let nodes = wan.three_with_handler(10 * MS).await;
+    let results = ask_at(&nodes[1], evenly(2000, 10 * SECOND), 250 * MS).await;
+    assert!(successes(&results[1000..]) >= 425, "{} of 500", successes(&results[1000..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_impatient_call_does_not_reorder_a_burst() {
+    let site = Site::lan();
+    let nodes = site.three_with_handler(10 * MS).await;
+    let (steady, burst, impatient) = tokio::join!(
+        ask_at(&nodes[1], evenly(150, 3 * SECOND), SECOND),
+        ask_at(&nodes[1], vec![SECOND; 80], SECOND),
+        ask_at(&nodes[2], vec![SECOND + 5 * MS], 100 * MS),
+    );
+    assert_eq!([steady, burst, impatient].map(|results| successes(&results)), [150, 80, 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_requests_starves_no_other_caller() {
-    for site in Site::both() {
-        let nodes = site.three_with_handler(50 * MS).await;
-        let (_, modest) = tokio::join!(
-            ask_at(&nodes[1], randomly(1200, 30 * SECOND), SECOND),
-            ask_at(&nodes[2], randomly(97, 30 * SECOND), SECOND),
-        );
-        // The handler can serve 46 % of all requests.
-        assert!(successes(&modest) >= 25, "{} of 97", successes(&modest));
+    for timeout in [SECOND, 900 * MS, 500 * MS] {
+        for site in Site::both() {
+            let nodes = site.three_with_handler(50 * MS).await;
+            let (_, modest) = tokio::join!(
+                ask_at(&nodes[1], randomly(1200, 30 * SECOND), SECOND),
+                ask_at(&nodes[2], randomly(97, 30 * SECOND), timeout),
+            );
+            // The handler can serve 46 % of all requests.
+            assert!(successes(&modest) >= 25, "{} of 97 within {timeout:?}", successes(&modest));
+        }
     }
 }
 
