@@ -28,13 +28,23 @@ pub(crate) struct Recent<T> {
     pub(crate) since: u64,
     /// Each time from this one on has an item that we should receive.
     pub(crate) expected_since: Option<u64>,
-    /// How many such times left the window without an item.
+    /// The former `expected_since`, if our very first item skipped some times. Those may predate
+    /// us, because our pool has merged with an older one.
+    skipped_since: Option<u64>,
+    /// How many expected times left the window without an item.
     missed: u64,
 }
 
 impl<T> Default for Recent<T> {
     fn default() -> Self {
-        Self { times: BTreeMap::new(), bytes: 0, since: 0, expected_since: None, missed: 0 }
+        Self {
+            times: BTreeMap::new(),
+            bytes: 0,
+            since: 0,
+            expected_since: None,
+            skipped_since: None,
+            missed: 0,
+        }
     }
 }
 
@@ -47,6 +57,12 @@ impl<T: PartialEq> Recent<T> {
         item: T,
         size: impl Fn(&T) -> usize,
     ) -> Novelty {
+        if self.times.is_empty()
+            && let Some(expected) = self.expected_since.filter(|expected| *expected < time)
+        {
+            self.skipped_since = Some(expected.max(self.since));
+            self.expected_since = Some(time);
+        }
         self.forget_before(now.saturating_sub(TIMES), &size);
         if time < self.since {
             return Novelty::Old;
@@ -75,6 +91,16 @@ impl<T: PartialEq> Recent<T> {
         self.since = self.since.max(end);
         while let Some(first) = self.times.first_entry().filter(|first| *first.key() < end) {
             self.bytes -= first.remove().iter().map(&size).sum::<usize>();
+        }
+    }
+
+    /// Notes an item that is still being gossiped. If it's too old, a burst skipped our first times.
+    pub(crate) fn note_gossip(&mut self, time: u64) {
+        if let Some(start) =
+            self.skipped_since.take_if(|start| (*start..self.since).contains(&time))
+        {
+            let end = self.expected_since.replace(start).unwrap_or(start).min(self.since);
+            self.missed = self.missed.saturating_add(end.saturating_sub(start));
         }
     }
 

@@ -101,3 +101,22 @@ async fn events_that_a_burst_displaces_are_counted() {
     assert_eq!([&first, &second, &late].map(|node| node.drops().missed_events), [0, missed, 0]);
     assert_eq!(second.memberlist().drops().serf_events, missed);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_young_pool_that_joins_an_old_one_has_missed_nothing() {
+    let net = Net::new();
+    let [old] = net.pool().await;
+    for number in 0..700 {
+        old.send_event(&number.to_string(), "").unwrap();
+        sleep(GOSSIP_TIME / 30).await;
+    }
+    let second = net.join(2, config(2), 1).await;
+    sleep(GOSSIP_TIME * 10).await;
+
+    let young = [net.start(3, config(3)).await, net.join(4, config(4), 3).await];
+    young[0].join(addr(2)).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    old.send_event("new", "").unwrap();
+    run_push_pulls(&[&old, &second, &young[0], &young[1]]).await;
+    assert_eq!(young.map(|node| node.drops().missed_events), [0, 0]);
+}

@@ -28,6 +28,8 @@ fn serve_names(ip: &str, record: fn(&str, RecordType) -> Option<RData>) {
             let request = Message::from_vec(&packet[..len]).unwrap();
             let query = request.queries[0].clone();
             let mut answer = request.into_response();
+            // Otherwise glibc takes an empty response for a failure.
+            answer.metadata.recursion_available = true;
             if let Some(data) = record(&query.name().to_lowercase().to_utf8(), query.query_type()) {
                 answer.add_answer(Record::from_rdata(query.name().clone(), 60, data));
             }

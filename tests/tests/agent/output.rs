@@ -1,12 +1,13 @@
 //! The agent when its standard output is closed, or its log is not read.
 
 use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use memberlist_tests::process::wait_for_end;
+use memberlist_tests::process::{BOUND, wait_for_end};
 use memberlist_tests::program::{Agent, program};
 
 pub(crate) fn log_of(child: &mut Child) -> BufReader<ChildStderr> {
@@ -63,6 +64,27 @@ fn an_agent_whose_log_is_not_read_answers_and_stops() {
 
     agent.signal("TERM");
     seed.event_of("leave", "a");
+    assert!(agent.end().0.success());
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_agent_with_a_full_log_queue_stops_without_other_output() {
+    let mut seed = Agent::start("seed", &[]);
+    let (mut agent, _reader) = member_with_blocked_log(&mut seed);
+    agent.say("set log trace");
+    let deadline = Instant::now() + BOUND;
+    while agent.ask("stats", "stats")["drops"]["log_lines_dropped"].is_null() {
+        assert!(Instant::now() < deadline, "the queue never fills");
+        for _ in 0..1000 {
+            // The agent logs each invalid stream, and hangs up.
+            let mut stream = TcpStream::connect(&agent.addr).unwrap();
+            stream.write_all(b"junk").unwrap();
+            let _ = stream.read(&mut [0]);
+        }
+    }
+
+    agent.signal("TERM");
     assert!(agent.end().0.success());
 }
 

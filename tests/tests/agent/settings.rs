@@ -155,6 +155,8 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
     }
     let missing = run_to_end(&["--name", "q", "--config", &dir.file("none.toml")]);
     assert!(text(&missing.stderr).contains("none.toml"));
+    let unnamed = text(&run_to_end(&["--bind", "127.0.0.1:0", "--print-config"]).stdout);
+    assert!(unnamed.contains("[agent]") && !unnamed.contains("\nname ="), "{unnamed}");
 }
 
 #[test]
