@@ -94,7 +94,8 @@ impl<T: PartialEq> Recent<T> {
         }
     }
 
-    /// Notes an item that is still being gossiped. If it's too old, a burst skipped our first times.
+    /// Notes an item that is still being gossiped. If it's too old, a burst skipped our first
+    /// times.
     pub(crate) fn note_gossip(&mut self, time: u64) {
         if let Some(start) =
             self.skipped_since.take_if(|start| (*start..self.since).contains(&time))

@@ -72,13 +72,14 @@ fn an_agent_whose_log_is_not_read_answers_and_stops() {
 fn an_agent_with_a_full_log_queue_stops_without_other_output() {
     let mut seed = Agent::start("seed", &[]);
     let (mut agent, _reader) = member_with_blocked_log(&mut seed);
+    let addr = agent.event("ready")["addr"].as_str().unwrap().to_owned();
     agent.say("set log trace");
     let deadline = Instant::now() + BOUND;
     while agent.ask("stats", "stats")["drops"]["log_lines_dropped"].is_null() {
         assert!(Instant::now() < deadline, "the queue never fills");
         for _ in 0..1000 {
             // The agent logs each invalid stream, and hangs up.
-            let mut stream = TcpStream::connect(&agent.addr).unwrap();
+            let mut stream = TcpStream::connect(&addr).unwrap();
             stream.write_all(b"junk").unwrap();
             let _ = stream.read(&mut [0]);
         }

@@ -197,6 +197,20 @@ async fn large_clusters_converge_within_seconds_after_a_cut_or_a_merge() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_merge_converges_within_seconds_if_only_one_side_has_news() {
+    for (seed, size) in (0..).zip([12, 16, 20, 24, 30]) {
+        let regions = Setup { size, seed, has_zones: false, ..NINE }.start(true).await;
+        for (_, set) in regions.sets.iter().enumerate().filter(|(at, _)| at % REGIONS != 0) {
+            set.entries.lock().unwrap().insert(1);
+        }
+        regions.nodes[0].join(addr(1)).await.unwrap();
+        let lag = regions.lag(1).await;
+        assert!(lag <= 5 * SECOND, "{lag:?} among {size}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_cluster_and_one_without_a_state_repair_nothing() {
     let idle = NINE.start(false).await;
     sleep(600 * SECOND).await;

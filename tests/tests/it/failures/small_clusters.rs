@@ -210,6 +210,27 @@ async fn the_acks_of_further_relays_are_no_drops() {
     assert_eq!(stats.map(|stats| stats.drops(DropReason::UnexpectedAck)), [0, 0]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_mixed_node_waits_only_once_for_the_format_of_a_member_without_udp() {
+    let site = Small::udp();
+    let in_format = |number| {
+        let mut config = Config::lan(format!("n{number}"));
+        config.protocol.wire_format =
+            if number == 0 { WireFormat::Mixed } else { WireFormat::Hashicorp };
+        config
+    };
+    let blocked = LinkConfig { packets_ok: false, ..LinkConfig::default() };
+    site.cluster.network().set_link(addr(0), addr(2), blocked);
+    site.cluster.network().set_link(addr(2), addr(0), blocked);
+    let nodes = site.joined(3, in_format).await;
+
+    let began = tokio::time::Instant::now();
+    for _ in 0..20 {
+        nodes[0].send_reliable("n2", "hello").await.unwrap();
+    }
+    assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
+}
+
 /// In a young cluster, some members first get the new record without its extensions.
 #[tokio::test(start_paused = true)]
 async fn mixed_nodes_can_call_a_native_member_as_soon_as_they_list_it() {
