@@ -3,6 +3,11 @@
 //!
 //! weezl resets its table at other points than Go does, so the output differs from Go's above a few
 //! kilobytes. Each side decodes the other's.
+//!
+//! The mutexes are never locked. They make weezl's state `Sync`, like the public types that hold
+//! it.
+
+use std::sync::{Mutex, PoisonError};
 
 use weezl::{BitOrder, LzwStatus};
 
@@ -12,7 +17,7 @@ const LITERAL_BITS: u8 = 8;
 
 /// An LZW encoder that allocates its table on first use, and then reuses it.
 #[derive(Default)]
-pub struct Encoder(Option<weezl::encode::Encoder>);
+pub struct Encoder(Mutex<Option<weezl::encode::Encoder>>);
 
 impl std::fmt::Debug for Encoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -24,7 +29,8 @@ impl Encoder {
     /// Appends the compressed `content` to `out`.
     pub fn encode(&mut self, content: &[u8], out: &mut Vec<u8>) {
         let new = || weezl::encode::Encoder::new(BitOrder::Lsb, LITERAL_BITS);
-        let encoder = self.0.get_or_insert_with(new);
+        let encoder =
+            self.0.get_mut().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(new);
         encoder.into_vec(out).encode_all(content).status.expect("every byte is a valid literal");
         encoder.reset();
     }
@@ -32,7 +38,7 @@ impl Encoder {
 
 /// An LZW decoder that reuses its table, since a packet may hold many small compressed messages.
 #[derive(Default)]
-pub struct Decoder(Option<weezl::decode::Decoder>);
+pub struct Decoder(Mutex<Option<weezl::decode::Decoder>>);
 
 impl std::fmt::Debug for Decoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -53,7 +59,8 @@ impl Decoder {
         out: &mut Vec<u8>,
     ) -> Result<(), CompressionError> {
         let new = || weezl::decode::Decoder::new(BitOrder::Lsb, LITERAL_BITS);
-        let decoder = self.0.get_or_insert_with(new);
+        let decoder =
+            self.0.get_mut().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(new);
         let start = out.len();
         let mut chunk = [0; 4096];
 
