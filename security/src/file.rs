@@ -299,7 +299,6 @@ fn open_to_others(_: &fs::Metadata) -> bool {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::key::KeySize;
 
@@ -526,7 +525,9 @@ mod tests {
             ".other.json.0123456789abcdef",
             "keyring.json.0123456789abcdef",
         ];
-        kept.into_iter().for_each(write);
+        for name in kept {
+            write(name);
+        }
         assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 1);
         assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 0);
         let mut expected: Vec<_> = kept.map(str::to_owned).into();

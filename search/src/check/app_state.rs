@@ -17,7 +17,8 @@ pub(super) fn check(sample: &Sample<'_>) {
     }
 
     for (observer, writer) in sample.pairs() {
-        let (observer, writer) = (&*observer.process, &*writer.process);
+        let observer = &*observer.process;
+        let writer = &*writer.process;
         if writer.app_state.contains(writer.id) && !observer.app_state.contains(writer.id) {
             let detail = || format!("{observer} lacks what {writer} wrote during the partition");
             sample.report_after(

@@ -156,7 +156,9 @@ async fn an_answer_after_the_deadline_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_events_delays_no_query() {
     let all = Net::new().pool::<3>().await;
-    all.iter().for_each(echo);
+    for node in &all {
+        echo(node);
+    }
     let answers = all[0].query("load", "hi", &QueryOptions::default()).unwrap();
     for number in 0..400 {
         all[0].send_event(&number.to_string(), vec![0; 400]).unwrap();

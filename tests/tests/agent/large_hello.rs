@@ -11,7 +11,8 @@ use crate::tls::{certs, tls_files};
 /// Relays a connection unless its first message exceeds one packet, and otherwise stays silent.
 fn relay(mut client: TcpStream, to: &str) -> io::Result<()> {
     let mut server = TcpStream::connect(to)?;
-    let (mut from_server, mut to_client) = (server.try_clone()?, client.try_clone()?);
+    let mut from_server = server.try_clone()?;
+    let mut to_client = client.try_clone()?;
     thread::spawn(move || {
         io::copy(&mut from_server, &mut to_client).and(to_client.shutdown(Shutdown::Write))
     });
@@ -38,7 +39,8 @@ fn a_dropped_hello_is_diagnosed_and_classical_key_exchange_passes() {
     };
     let a = start("a", &[]);
     let firewall = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (seed, to) = (firewall.local_addr().unwrap(), a.addr.clone());
+    let seed = firewall.local_addr().unwrap();
+    let to = a.addr.clone();
     thread::spawn(move || {
         for client in firewall.incoming() {
             let to = to.clone();

@@ -128,7 +128,8 @@ fn forward(mut client: TcpStream, to: &str, rejections: &mpsc::Sender<()>) -> io
         rejections.send(()).map_err(io::Error::other)?;
         return client.write_all(b"HTTP/1.0 502 Bad Gateway\r\n\r\n");
     };
-    let (mut from_client, mut to_agent) = (client.try_clone()?, agent.try_clone()?);
+    let mut from_client = client.try_clone()?;
+    let mut to_agent = agent.try_clone()?;
     thread::spawn(move || io::copy(&mut from_client, &mut to_agent));
     io::copy(&mut agent, &mut client).and(client.shutdown(Shutdown::Both))
 }

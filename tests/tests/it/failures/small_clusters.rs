@@ -116,13 +116,13 @@ async fn another_cluster_at_the_address_of_a_dead_member_is_ignored() {
         site.crash(nodes.remove(0)).await;
         sleep(120 * SECOND).await;
 
-        let stranger = site.start(0, with_join_key(0, 8)).await;
+        let foreign = site.start(0, with_join_key(0, 8)).await;
         for _ in 0..60 {
             sleep(5 * SECOND).await;
             let health = nodes[0].health().await.unwrap();
             assert!(health.is_healthy(), "QUIC: {}, {health}", site.is_quic);
         }
-        assert_eq!((counts(&nodes), stranger.member_count()), (vec![2; 2], 1));
+        assert_eq!((counts(&nodes), foreign.member_count()), (vec![2; 2], 1));
     }
 }
 
