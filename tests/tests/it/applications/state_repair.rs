@@ -211,6 +211,24 @@ async fn a_merge_converges_within_seconds_if_only_one_side_has_news() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repair_continues_through_members_that_have_just_received_the_state() {
+    for last in [2, 4, 5, 7] {
+        let regions = Setup { size: 18, has_zones: false, ..NINE }.start(true).await;
+        for set in regions.sets.iter().step_by(REGIONS).chain([&regions.sets[1]]) {
+            set.entries.lock().unwrap().insert(1);
+        }
+        // These push/pulls stand in for periodic exchanges that are ahead of the repair.
+        for number in (2..18).filter(|number| number % REGIONS != 0 && *number != last) {
+            regions.nodes[number].join(addr(1)).await.unwrap();
+        }
+
+        regions.nodes[0].join(addr(1)).await.unwrap();
+        let lag = regions.lag(1).await;
+        assert!(lag <= 5 * SECOND, "{lag:?} until n{last} had the state");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_cluster_and_one_without_a_state_repair_nothing() {
     let idle = NINE.start(false).await;
     sleep(600 * SECOND).await;
