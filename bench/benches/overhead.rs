@@ -13,6 +13,7 @@ use aes_gcm::aes::cipher::consts::U12;
 use aes_gcm::{Aes128Gcm, Aes256Gcm, KeyInit, Nonce};
 use memberlist::testing::NodeLayers;
 use memberlist::{Config, Encryption};
+use memberlist_bench_fleet::payload::random_bytes;
 use memberlist_security::{
     FRAME_HEAD, FRAME_HEADER, FrameHeader, HEAD, Keyring, Label, SecretKey, TAG, Version, open,
     open_frame, seal, seal_frame,
@@ -57,9 +58,9 @@ fn report(what: &str, size: usize, mut cases: Vec<Case<'_>>) {
 fn sealing<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyring, size: usize) {
     let label = Label::new(LABEL).unwrap();
     let nonce = Nonce::from([3; 12]);
-    let mut content = vec![5; size];
-    let mut packet = vec![5; HEAD + size + TAG];
-    let mut frame = vec![5; FRAME_HEAD + size + TAG];
+    let mut content = random_bytes(size, 0);
+    let mut packet = random_bytes(HEAD + size + TAG, 0);
+    let mut frame = random_bytes(FRAME_HEAD + size + TAG, 0);
     let bare = || {
         let content = black_box(content.as_mut_slice());
         let tag = cipher.encrypt_inout_detached(&nonce, LABEL.as_bytes(), content.into());
@@ -87,11 +88,11 @@ fn sealing<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyr
 fn opening<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyring, size: usize) {
     let (label, aad) = (Label::new(LABEL).unwrap(), LABEL.as_bytes());
     let nonce = Nonce::from([3; 12]);
-    let mut ciphertext = vec![5; size];
+    let mut ciphertext = random_bytes(size, 0);
     let tag = cipher.encrypt_inout_detached(&nonce, aad, ciphertext.as_mut_slice().into()).unwrap();
-    let mut packet = vec![5; HEAD + size];
+    let mut packet = random_bytes(HEAD + size, 0);
     let _ = seal(keyring, Version::V1, aad, &mut packet, HEAD).unwrap();
-    let mut frame = vec![5; FRAME_HEAD + size];
+    let mut frame = random_bytes(FRAME_HEAD + size, 0);
     let _ = seal_frame(keyring, None, Version::V1, &label, &mut frame, FRAME_HEAD).unwrap();
 
     let mut buffers = [ciphertext.clone(), packet.clone(), frame.clone()];
@@ -126,8 +127,9 @@ fn node_layers() {
     on.encryption = Some(Encryption::new(Keyring::new(SecretKey::from_bytes(&KEY[..16]).unwrap())));
     for (what, config) in [("off", Config::lan("off")), ("on ", on)] {
         let layers = NodeLayers::new(&config).unwrap();
+        let mut content = random_bytes(1400, 0);
         // The first byte of the native format.
-        let content = [b'M'; 1400];
+        content[0] = b'M';
         let (mut wrapped, mut received) = (Vec::with_capacity(2000), Vec::with_capacity(2000));
         let fill = |packet: &mut Vec<u8>| {
             packet.clear();

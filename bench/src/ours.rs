@@ -20,6 +20,8 @@ use rustls::CipherSuite;
 const LEAVE_LIMIT: Duration = Duration::from_secs(30);
 /// The timeout of a request. The limit of a command ends a request earlier.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// A response echoes this many bytes of its request.
+const RESPONSE_BYTES: usize = 4;
 
 static CA: OnceLock<ClusterCa> = OnceLock::new();
 
@@ -166,7 +168,8 @@ async fn observe(mut events: Subscription, mut messages: Messages, observer: Obs
 
 async fn respond(mut requests: IncomingRequests) {
     while let Some(request) = requests.next().await {
-        request.respond("done");
+        let response = request.payload.slice(..request.payload.len().min(RESPONSE_BYTES));
+        request.respond(response);
     }
 }
 

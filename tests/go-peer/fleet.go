@@ -27,7 +27,7 @@ type fleet struct {
 	hosts        []host
 	arrivals     arrivals
 	observations observations
-	broadcasts   uint64
+	payloads     uint64
 }
 
 // slot is the place of a node. A restarted node has the name and address of its slot.
@@ -314,11 +314,16 @@ func (f *fleet) awaitViews(deadline time.Time) int {
 	}
 }
 
+func (f *fleet) nextPayload(length int) []byte {
+	f.payloads++
+	return randomBytes(length, f.payloads)
+}
+
 func (f *fleet) broadcast(length int, deadline time.Time) (fleetAnswer, error) {
+	payload := f.nextPayload(length)
 	began, others := time.Now(), len(f.running())-1
 	f.observations.awaitBroadcast(length)
-	f.broadcasts++
-	f.slots[0].relay.send(randomPayload(length, f.broadcasts))
+	f.slots[0].relay.send(payload)
 	for f.observations.receiptCount() < others && time.Now().Before(deadline) {
 		time.Sleep(fleetLookEvery)
 	}
@@ -327,16 +332,6 @@ func (f *fleet) broadcast(length int, deadline time.Time) (fleetAnswer, error) {
 		answer.TookMs = f.observations.lastReceipt(began)
 	}
 	return answer, nil
-}
-
-// randomPayload returns bytes that cannot be compressed. The other fleets send the same bytes.
-func randomPayload(length int, state uint64) []byte {
-	payload := make([]byte, length)
-	for i := range payload {
-		state = state*6364136223846793005 + 1442695040888963407
-		payload[i] = byte(state >> 56)
-	}
-	return payload
 }
 
 // take removes these nodes from their slots. From now on, their deaths are expected.

@@ -21,12 +21,14 @@ type arrivals struct {
 	timesMs []*float64
 }
 
-// begin starts a command, and marks its payload.
-func (a *arrivals) begin(payload []byte) {
+// begin starts a command, and marks its payloads.
+func (a *arrivals) begin(payloads [][]byte) {
 	a.lock.Lock()
 	defer a.lock.Unlock()
 	a.command++
-	copy(payload, append([]byte(directPrefix), a.command))
+	for _, payload := range payloads {
+		copy(payload, append([]byte(directPrefix), a.command))
+	}
 	a.began = time.Now()
 	a.timesMs = nil
 }
@@ -67,10 +69,17 @@ func (f *fleet) call(command fleetCommand, deadline time.Time) (fleetAnswer, err
 		}
 	}
 
-	payload := randomPayload(command.Bytes, 0)
-	f.arrivals.begin(payload)
-	failed := atOnce(command.To, len(command.To), func(number int) error {
-		return f.slots[command.From].node.SendReliable(f.slots[number].node.LocalNode(), payload)
+	calls := make([]int, len(command.To))
+	payloads := make([][]byte, len(command.To))
+	for call := range calls {
+		calls[call] = call
+		payloads[call] = f.nextPayload(command.Bytes)
+	}
+
+	f.arrivals.begin(payloads)
+	failed := atOnce(calls, len(calls), func(call int) error {
+		receiver := f.slots[command.To[call]].node.LocalNode()
+		return f.slots[command.From].node.SendReliable(receiver, payloads[call])
 	})
 	for len(f.arrivals.times()) < len(command.To)-failed && time.Now().Before(deadline) {
 		time.Sleep(fleetLookEvery)

@@ -32,7 +32,8 @@ func runReliable(args []string, out io.Writer) error {
 		}
 		numbers[i] = number
 	}
-	messages, senders, payload := numbers[0], numbers[1], make([]byte, numbers[2])
+	messages, senders, length := numbers[0], numbers[1], numbers[2]
+	corpus := newCorpus(length)
 	counter := &messageCounter{}
 	var nodes [2]*memberlist.Memberlist
 	for i, name := range []string{"a", "b"} {
@@ -56,7 +57,7 @@ func runReliable(args []string, out io.Writer) error {
 		go func() {
 			defer running.Done()
 			for range messages / senders {
-				if nodes[0].SendReliable(receiver, payload) == nil {
+				if nodes[0].SendReliable(receiver, corpus.payload(length)) == nil {
 					sent.Add(1)
 				}
 			}

@@ -7,6 +7,7 @@ use memberlist::protocol::Dialect;
 use memberlist::security::{Keyring, SecretKey};
 use memberlist::testing::NodeLayers;
 use memberlist::{Config, Encryption};
+use memberlist_bench_fleet::payload::random_bytes;
 
 use crate::support::updates;
 
@@ -20,7 +21,8 @@ pub(crate) fn layers(criterion: &mut Criterion) {
         }
         let layers = NodeLayers::new(&config).expect("the settings");
         let mut content = updates(Dialect::Native, 0..20, 1);
-        content.resize(1400, 0);
+        content.extend(random_bytes(1400, 0));
+        content.truncate(1400);
         let mut packet = Vec::with_capacity(2000);
         let fill = |packet: &mut Vec<u8>| {
             packet.clear();

@@ -6,6 +6,7 @@ use criterion::{BatchSize, BenchmarkId, Criterion};
 use memberlist::protocol::message::{Ack, Message, Ping, PingSource};
 use memberlist::protocol::wire::{PacketReader, PacketWriter};
 use memberlist::protocol::{Dialect, Membership, Peer, Priority, Relation, WireFormat};
+use memberlist_bench_fleet::payload::Corpus;
 
 use crate::support::{FORMATS, ROOM, addr, drain_into, machine, name, peer, updates};
 
@@ -102,6 +103,8 @@ pub(crate) fn packets(criterion: &mut Criterion) {
 pub(crate) fn broadcast_queue(criterion: &mut Criterion) {
     const QUEUED: u32 = 10_000;
     const PER_PACKET: u32 = 20;
+    const PAYLOAD_BYTES: usize = 41;
+    let corpus = Corpus::random(PAYLOAD_BYTES);
     let mut group = criterion.benchmark_group("broadcast queue of 10,000");
     let now = Instant::now();
     let mut queued = machine(WireFormat::Native, MEMBERS, now);
@@ -110,36 +113,32 @@ pub(crate) fn broadcast_queue(criterion: &mut Criterion) {
     // Broadcasts only use room in other packets, and cause none.
     config.user_broadcast_bytes_per_second = 0;
     queued.reconfigure(config, now).expect("the settings");
-    let broadcast = |machine: &mut Membership, number: u32| {
-        let payload = format!("a broadcast of some length, number {number:06}");
-        let queued = machine.broadcast(payload.as_bytes(), Relation::Unique, Priority::Normal, now);
+    let broadcast = |machine: &mut Membership| {
+        let payload = corpus.payload(PAYLOAD_BYTES);
+        let queued = machine.broadcast(payload, Relation::Unique, Priority::Normal, now);
         queued.expect("it fits");
     };
-    (0..QUEUED).for_each(|number| broadcast(&mut queued, number));
+    for _ in 0..QUEUED {
+        broadcast(&mut queued);
+    }
     group.bench_function("one more, and the oldest out", |bencher| {
-        let mut number = QUEUED;
-        bencher.iter(|| {
-            number += 1;
-            broadcast(&mut queued, number);
-        });
+        bencher.iter(|| broadcast(&mut queued));
     });
     let (ping, mut packet) = (ping(Dialect::Native), Vec::with_capacity(2000));
     group.bench_function("a packet filled from it", |bencher| {
-        let mut number = 10 * QUEUED;
         bencher.iter_custom(|times| {
             let mut took = Duration::ZERO;
             for _ in 0..times {
                 // Replace the broadcasts that have been sent often enough.
                 for _ in 0..PER_PACKET {
-                    number += 1;
-                    broadcast(&mut queued, number);
+                    broadcast(&mut queued);
                 }
                 queued.handle_packet(&peer(1), &ping, now).expect("a packet");
                 let began = Instant::now();
                 // The ack carries as many broadcasts as fit.
                 assert!(queued.poll_transmit(&mut packet, &mut |_| ROOM).is_some());
                 took += began.elapsed();
-                assert!(packet.len() > 100, "the packet has many similar broadcasts, compressed");
+                assert!(packet.len() > 1000, "the packet is full of broadcasts");
             }
             took
         });

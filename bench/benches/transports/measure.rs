@@ -10,7 +10,7 @@ use memberlist::protocol::{Dialect, Versions};
 use memberlist::transport::Destination;
 use memberlist::{AnyTransport, Config, Transport};
 
-use crate::node::{Column, pair, quiet, start};
+use crate::node::{Column, corpus, pair, quiet, start};
 
 pub(crate) const BULK_BYTES: usize = 50_000_000;
 /// The largest reliable message is 20 MiB.
@@ -20,6 +20,7 @@ const PACKET_BYTES: usize = 1100;
 const MEASURED: Duration = Duration::from_secs(3);
 const CLUSTER: usize = 50;
 const MEMBERS: usize = 1000;
+const META_BYTES: usize = 21;
 const JOINS: usize = 15;
 
 pub(crate) struct Times {
@@ -39,6 +40,7 @@ impl Times {
 /// Sends pings one after the other. With `bulk`, that many bytes are sent to the same node
 /// meanwhile.
 pub(crate) async fn ping(column: Column, bulk: Option<usize>) -> Times {
+    let corpus = corpus();
     let [a, b] = pair(column).await;
     for _ in 0..100 {
         a.ping("b").await.expect("a warm-up ping");
@@ -47,9 +49,8 @@ pub(crate) async fn ping(column: Column, bulk: Option<usize>) -> Times {
     if bulk.is_some() {
         let (a, sent) = (a.clone(), Arc::clone(&sent));
         tokio::spawn(async move {
-            let piece = vec![7; BULK_PIECE_BYTES];
             for _ in 0..3 {
-                a.send_reliable("b", piece.clone()).await.expect("the bulk");
+                a.send_reliable("b", corpus.payload(BULK_PIECE_BYTES)).await.expect("the bulk");
             }
             sent.store(true, Ordering::Relaxed);
         });
@@ -68,17 +69,17 @@ pub(crate) async fn ping(column: Column, bulk: Option<usize>) -> Times {
 
 /// Returns the packets a second that arrive if one sender is as fast as possible.
 pub(crate) async fn packets(column: Column) -> f64 {
+    let corpus = corpus();
     let (from, to) = (column.bind(), column.bind());
     let (from, addr) = (Arc::new(from), Destination::from(to.advertise_addr()));
     let (over, sender) = (Arc::new(AtomicBool::new(false)), Arc::clone(&from));
     let sending = {
         let over = Arc::clone(&over);
         tokio::spawn(async move {
-            let packet = [7; PACKET_BYTES];
             let mut sent = 0_u32;
             while !over.load(Ordering::Relaxed) {
                 // A packet that the transport rejects counts as lost.
-                let _ = sender.send_packet(&addr, &packet).await;
+                let _ = sender.send_packet(&addr, corpus.payload(PACKET_BYTES)).await;
                 sent += 1;
                 if sent.is_multiple_of(16) {
                     tokio::task::yield_now().await;
@@ -107,14 +108,15 @@ pub(crate) async fn packets(column: Column) -> f64 {
 /// Returns the megabytes a second in large reliable messages.
 pub(crate) async fn throughput(column: Column) -> f64 {
     const PIECES: usize = 8;
+    const PIECE_BYTES: usize = 16_000_000;
+    let corpus = corpus();
     let [a, b] = pair(column).await;
-    let piece = vec![7; 16_000_000];
-    a.send_reliable("b", piece.clone()).await.expect("a warm-up");
+    a.send_reliable("b", corpus.payload(PIECE_BYTES)).await.expect("a warm-up");
     let began = Instant::now();
     for _ in 0..PIECES {
-        a.send_reliable("b", piece.clone()).await.expect("a message");
+        a.send_reliable("b", corpus.payload(PIECE_BYTES)).await.expect("a message");
     }
-    let rate = (PIECES * piece.len()) as f64 / 1e6 / began.elapsed().as_secs_f64();
+    let rate = (PIECES * PIECE_BYTES) as f64 / 1e6 / began.elapsed().as_secs_f64();
     a.shutdown().await;
     b.shutdown().await;
     rate
@@ -164,7 +166,8 @@ fn ten_members(first: usize) -> Vec<u8> {
     let mut writer = PacketWriter::new(&mut buf, Dialect::Native, true, room);
     for (i, node) in (first..).zip(&names) {
         let addr = ([127, 9, (i >> 8) as u8, i as u8], 7946).into();
-        let (meta, versions) = (&b"some meta of a member"[..], Versions::default());
+        let meta = corpus().payload(META_BYTES);
+        let versions = Versions::default();
         let alive = Alive { incarnation: 1, node, addr, wide_ipv4: false, meta, versions };
         assert!(writer.push(&Message::Alive(alive)));
     }

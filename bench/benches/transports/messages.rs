@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use memberlist_bench::cluster::programs::{Library, Programs};
 
-use crate::node::{Column, pair};
+use crate::node::{Column, corpus, pair};
 
 pub(crate) const MESSAGES: usize = 10_000;
 const MESSAGE_BYTES: usize = 100;
@@ -32,6 +32,7 @@ impl Outcome {
 
 /// Each run has new nodes, so its time includes the handshakes.
 pub(crate) async fn ours(column: Column, senders: usize) -> Outcome {
+    let corpus = corpus();
     let mut runs = Vec::new();
     for _ in 0..RUNS {
         let [a, b] = pair(column).await;
@@ -43,8 +44,8 @@ pub(crate) async fn ours(column: Column, senders: usize) -> Outcome {
             tasks.spawn(async move {
                 let mut failed = 0_u32;
                 for _ in 0..MESSAGES / senders {
-                    failed +=
-                        u32::from(a.send_reliable("b", vec![7; MESSAGE_BYTES]).await.is_err());
+                    let sent = a.send_reliable("b", corpus.payload(MESSAGE_BYTES)).await;
+                    failed += u32::from(sent.is_err());
                 }
                 f64::from(failed)
             });

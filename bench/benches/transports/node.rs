@@ -1,9 +1,12 @@
-//! Nodes and transports for the table.
+//! Nodes, transports and payloads for the table.
+
+use std::sync::LazyLock;
 
 use memberlist::{
     AnyTransport, Builder, Config, Memberlist, Messages, TransportConfig, TransportKind,
 };
 use memberlist_bench::ours;
+use memberlist_bench_fleet::payload::Corpus;
 
 pub(crate) type Node = Memberlist<AnyTransport>;
 
@@ -28,6 +31,13 @@ impl Column {
         let config = TransportConfig::new(self.kind, ([127, 0, 0, 1], 0).into());
         ours::bind(&config, self.has_tls).expect("a free port")
     }
+}
+
+/// Returns the payloads. The first call generates them, so make it before you start a clock.
+pub(crate) fn corpus() -> &'static Corpus {
+    const MAX_MESSAGE_BYTES: usize = 20 << 20;
+    static CORPUS: LazyLock<Corpus> = LazyLock::new(|| Corpus::random(MAX_MESSAGE_BYTES));
+    &CORPUS
 }
 
 pub(crate) async fn start(column: Column, config: Config) -> (Node, Messages) {

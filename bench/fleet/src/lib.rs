@@ -11,6 +11,7 @@
 mod nodes;
 mod observations;
 pub mod packets;
+pub mod payload;
 pub mod protocol;
 pub mod table;
 

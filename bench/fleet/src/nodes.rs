@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use crate::payload::random_bytes;
 use crate::protocol::{Answer, Calls, Command, Host};
 use crate::{Implementation, Node, Observations, Observer, Spec};
 
@@ -28,7 +29,8 @@ pub struct Fleet<I: Implementation> {
     total: Option<usize>,
     slots: Vec<Slot<I::Node>>,
     observations: Arc<Observations>,
-    broadcasts: u64,
+    /// The number of payloads so far, which seeds the next one.
+    payloads: u64,
 }
 
 /// The place of a node. A restarted node has the name and address of its slot.
@@ -59,7 +61,7 @@ impl<I: Implementation> Fleet<I> {
             total: None,
             slots,
             observations,
-            broadcasts: 0,
+            payloads: 0,
         }
     }
 
@@ -179,13 +181,18 @@ impl<I: Implementation> Fleet<I> {
         }
     }
 
+    fn next_payload(&mut self, bytes: usize) -> Vec<u8> {
+        self.payloads += 1;
+        random_bytes(bytes, self.payloads)
+    }
+
     async fn broadcast(&mut self, bytes: usize, limit: Duration) -> Result<Answer, String> {
+        let payload = self.next_payload(bytes);
         let (began, others) = (Instant::now(), self.running_count().saturating_sub(1));
         self.observations.await_broadcast(bytes);
         let seed = self.slots.first().and_then(|slot| slot.node.as_ref());
         let seed = seed.ok_or("broadcast: there are no nodes")?;
-        self.broadcasts += 1;
-        seed.broadcast(payload(bytes, self.broadcasts)).await?;
+        seed.broadcast(payload).await?;
         wait_until(limit, || self.observations.receipts().0 >= others).await;
         let (have, last) = self.observations.receipts();
         let missing = others.saturating_sub(have);
@@ -193,16 +200,15 @@ impl<I: Implementation> Fleet<I> {
         Ok(Answer { took_ms, missing, ..Answer::default() })
     }
 
-    async fn call(&self, calls: Calls) -> Result<Answer, String> {
+    async fn call(&mut self, calls: Calls) -> Result<Answer, String> {
         let Calls { kind, from, to, bytes, limit_ms } = calls;
         let caller = self.running(&[from]).pop().ok_or("call: the caller does not run")?;
-        let payload = payload(bytes, 0);
+        let payloads: Vec<_> = to.iter().map(|_| self.next_payload(bytes)).collect();
 
         let began = Instant::now();
         let mut tasks = JoinSet::new();
-        for receiver in to {
+        for (receiver, payload) in to.into_iter().zip(payloads) {
             let caller = Arc::clone(&caller);
-            let payload = payload.clone();
             let call = async move {
                 caller.call(kind, &name(receiver), payload).await?;
                 Ok::<_, String>(millis(began.elapsed()))
@@ -314,17 +320,6 @@ impl<I: Implementation> Fleet<I> {
         };
         Ok(numbers.iter().filter_map(take).collect())
     }
-}
-
-/// Bytes that cannot be compressed, different for each broadcast: Knuth's generator of MMIX, its
-/// top byte.
-fn payload(bytes: usize, mut state: u64) -> Vec<u8> {
-    let next = |_| {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    };
-    (0..bytes).map(next).collect()
 }
 
 fn took(began: Instant, missing: usize) -> Option<f64> {
