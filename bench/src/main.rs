@@ -70,8 +70,8 @@ enum Command {
 
 #[derive(Args, Debug)]
 struct PageFlags {
-    /// Try the measurements with tiny clusters. Only `lan` and `distance` then run Go, and no slice
-    /// runs al8n or kinship. All files go to target/performance-trial
+    /// Try the measurements with tiny clusters. Only `lan`, `distance` and `calls` then run Go, and
+    /// no slice runs al8n or kinship. All files go to target/performance-trial
     #[arg(long)]
     trial: bool,
 }

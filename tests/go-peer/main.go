@@ -8,13 +8,15 @@
 //	go-peer --decode
 //	go-peer --fleet
 //	go-peer --reliable MESSAGES SENDERS BYTES
+//	go-peer --calls BYTES MESSAGES
 //
 // The command quit sends a leave message and stops the peer. The command shutdown and the end of
 // the input stop it without a leave message.
 //
 // With --decode, the program starts no node. It decodes the packets and streams of its input with
 // the library. With --fleet, it runs many nodes for the benchmark that compares libraries. With
-// --reliable, it measures reliable messages between two nodes.
+// --reliable, it measures the rate of reliable messages between two nodes, and with --calls their
+// CPU time.
 package main
 
 import (
@@ -48,6 +50,12 @@ func main() {
 	}
 	if len(os.Args) == 5 && os.Args[1] == "--reliable" {
 		if err := runReliable(os.Args[2:], os.Stdout); err != nil {
+			fail(statusFailed, err)
+		}
+		return
+	}
+	if len(os.Args) == 4 && os.Args[1] == "--calls" {
+		if err := runCalls(os.Args[2:], os.Stdout); err != nil {
 			fail(statusFailed, err)
 		}
 		return

@@ -21,34 +21,52 @@ func (c *messageCounter) GetBroadcasts(int, int) [][]byte { return nil }
 func (c *messageCounter) LocalState(bool) []byte          { return nil }
 func (c *messageCounter) MergeRemoteState([]byte, bool)   {}
 
-// runReliable measures SendReliable between two nodes without encryption. The arguments are the
-// numbers of messages, of senders, and of bytes in a message.
-func runReliable(args []string, out io.Writer) error {
-	var numbers [3]int
-	for i := range numbers {
-		number, err := strconv.Atoi(args[i])
+func positiveNumbers(args []string) ([]int, error) {
+	var numbers []int
+	for _, arg := range args {
+		number, err := strconv.Atoi(arg)
 		if err != nil || number < 1 {
-			return fmt.Errorf("%q is not a positive number", args[i])
+			return nil, fmt.Errorf("%q is not a positive number", arg)
 		}
-		numbers[i] = number
+		numbers = append(numbers, number)
 	}
-	messages, senders, length := numbers[0], numbers[1], numbers[2]
-	corpus := newCorpus(length)
-	counter := &messageCounter{}
+	return numbers, nil
+}
+
+// startPair starts a sender and a receiver. A nil key disables encryption.
+func startPair(delegate memberlist.Delegate, key []byte) (*memberlist.Memberlist, *memberlist.Node, error) {
 	var nodes [2]*memberlist.Memberlist
 	for i, name := range []string{"a", "b"} {
 		config := memberlist.DefaultLANConfig()
 		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
-		config.Delegate, config.LogOutput = counter, io.Discard
-		// Compression costs Go more time than it saves for small messages.
+		config.Delegate, config.LogOutput = delegate, io.Discard
+		config.SecretKey = key
+		// LZW costs time, and cannot shrink random payloads.
 		config.EnableCompression = false
 		node, err := memberlist.Create(config)
 		if err != nil {
-			return err
+			return nil, nil, err
 		}
 		nodes[i] = node
 	}
-	receiver := nodes[1].LocalNode()
+	return nodes[0], nodes[1].LocalNode(), nil
+}
+
+// runReliable measures SendReliable between two nodes without encryption. The arguments are the
+// numbers of messages, of senders, and of bytes in a message.
+func runReliable(args []string, out io.Writer) error {
+	numbers, err := positiveNumbers(args)
+	if err != nil {
+		return err
+	}
+	messages, senders, length := numbers[0], numbers[1], numbers[2]
+	corpus := newCorpus(length)
+	counter := &messageCounter{}
+	sender, receiver, err := startPair(counter, nil)
+	if err != nil {
+		return err
+	}
+
 	began := time.Now()
 	var sent atomic.Int64
 	var running sync.WaitGroup
@@ -57,7 +75,7 @@ func runReliable(args []string, out io.Writer) error {
 		go func() {
 			defer running.Done()
 			for range messages / senders {
-				if nodes[0].SendReliable(receiver, corpus.payload(length)) == nil {
+				if sender.SendReliable(receiver, corpus.payload(length)) == nil {
 					sent.Add(1)
 				}
 			}

@@ -1,8 +1,8 @@
 //! Finds or builds the programs of the libraries.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
+use std::{fmt, fs};
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -63,6 +63,13 @@ impl fmt::Display for Library {
             Self::Bare => "bare",
         })
     }
+}
+
+/// The AES-GCM implementation of the keyring, which cargo features select.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cipher {
+    AesGcm,
+    AwsLcRs,
 }
 
 /// The directories for the programs.
@@ -132,6 +139,30 @@ impl Programs {
     /// Fails if the build fails.
     pub fn relay(&self) -> Result<PathBuf, String> {
         self.rust_peer("bench/peers/relay/Cargo.toml", "memberlist-bench-relay")
+    }
+
+    /// Builds the program of the `calls` slice. It is optimised only if this program is.
+    pub(crate) fn calls(&self, cipher: Cipher) -> Result<PathBuf, String> {
+        let (name, features) = match cipher {
+            Cipher::AesGcm => ("calls-aes-gcm", ""),
+            Cipher::AwsLcRs => ("calls-aws-lc-rs", "aws-lc-rs"),
+        };
+        let (profile, directory) =
+            if env!("OPT_LEVEL") == "3" { ("bench", "release") } else { ("dev", "debug") };
+
+        let mut build = cargo();
+        build.args(["build", "--locked", "--profile", profile, "-p", "memberlist-bench-calls"]);
+        build.args(["--no-default-features", "--features", features]);
+        build.arg("--target-dir").arg(self.target_directory()).current_dir(&self.root);
+        run(build)?;
+
+        // The build with the other cipher overwrites this file.
+        let built = self.target_directory().join(directory).join("calls");
+        let copy = self.target.join(name);
+        fs::create_dir_all(&self.target)
+            .and_then(|()| fs::copy(&built, &copy))
+            .map_err(|error| format!("cannot copy {} to {name}: {error}", built.display()))?;
+        Ok(copy)
     }
 
     fn rust_peer(&self, manifest: &str, name: &str) -> Result<PathBuf, String> {

@@ -72,6 +72,14 @@ figures! {
     RequestBurst: Seconds, Less, "1,000 requests at once";
     LargeMessage: Seconds, Less, "message of 4 MB";
 
+    Message64B: Seconds, Less, "message of 64 B";
+    Message64KiB: Seconds, Less, "message of 64 KiB";
+    Message4MiB: Seconds, Less, "message of 4 MiB";
+    Request64B: Seconds, Less, "request of 64 B";
+    Request64KiB: Seconds, Less, "request of 64 KiB";
+    Request4MiB: Seconds, Less, "request of 4 MiB";
+    StateChange4KiB: Seconds, Less, "state change of 4 KiB, per reader";
+
     Heal: Seconds, Less, "member lists agree afterwards";
     Victims: Count, Less, "nodes that their own side declared dead";
 
@@ -124,6 +132,8 @@ pub(super) enum Column {
     Quic,
     /// UDP and TCP with the probe interval of Go's WAN settings.
     NetAt5s,
+    /// UDP and TCP in a build without aws-lc-rs.
+    NetAesGcm,
     /// This library in a measurement without a transport.
     Ours,
     Go,
@@ -132,6 +142,8 @@ pub(super) enum Column {
     Chitchat1s,
     Chitchat100ms,
     Bare,
+    /// A TCP socket with AES-GCM, without a library.
+    Limit,
 }
 
 impl Column {
@@ -142,6 +154,7 @@ impl Column {
             Self::Tls => "TCP with TLS",
             Self::Quic => "QUIC",
             Self::NetAt5s => "UDP and TCP at 5 s",
+            Self::NetAesGcm => "UDP and TCP with `aes-gcm`",
             Self::Ours => "this library",
             Self::Go => "Go memberlist",
             Self::Al8n => "the memberlist crate",
@@ -149,6 +162,7 @@ impl Column {
             Self::Chitchat1s => "chitchat at 1 s",
             Self::Chitchat100ms => "chitchat at 100 ms",
             Self::Bare => "pings alone",
+            Self::Limit => "bare socket",
         }
     }
 

@@ -18,6 +18,8 @@ pub enum Slice {
     Distance,
     /// 100 nodes with a key, on a LAN
     Lan,
+    /// The CPU time of a message, a request and a change of member state, with a key
+    Calls,
     /// The join, a broadcast, kills, leaves and restarts among 100 nodes
     LifeCycle,
     /// 100 idle nodes, in the first minute and in the steady state

@@ -3,7 +3,7 @@
 //! | slice | order of the runs |
 //! |---|---|
 //! | `distance`, `lan` | all side by side, 4 s apart; one burst of calls at a time |
-//! | `life-cycle`, `join` | one after the other, and the libraries alternate |
+//! | `calls`, `life-cycle`, `join` | one after the other, and the libraries alternate |
 //! | `idle` | three rounds; in each, the libraries join one after the other, and then idle side by side |
 //! | `simulation`, `transports` | one after the other |
 //! | `partition` | all side by side |
@@ -11,6 +11,7 @@
 //! | `large-state` | this library side by side, 20 s apart; chitchat one after the other |
 //! | `packet` | nine rounds, and the libraries alternate |
 
+mod calls;
 mod clusters;
 mod encrypted;
 mod simulation;
@@ -38,6 +39,7 @@ pub fn build_programs() -> Result<(), String> {
     }
     programs.member_state()?;
     programs.relay()?;
+    calls::Binaries::build()?;
     transports::build()
 }
 
@@ -46,6 +48,7 @@ pub(super) fn run(slice: Slice, results: &mut Results) -> Result<(), String> {
     match slice {
         Slice::Distance => encrypted::measure(Network::Wan, results),
         Slice::Lan => encrypted::measure(Network::Lan, results),
+        Slice::Calls => calls::measure(results),
         Slice::LifeCycle => clusters::life_cycle(results),
         Slice::Idle => clusters::idle(results),
         Slice::Join => clusters::joins(results),

@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use super::template::fill;
 use super::*;
 use crate::cluster::report::Machine;
-use crate::page::figure::Column::{Go, Net, Quic};
+use crate::page::figure::Column::{Go, Limit, Net, NetAesGcm, Quic};
 use crate::page::settings::Settings;
 
 pub(in crate::page) fn empty() -> Results {
@@ -89,6 +89,19 @@ fn each_row_in_which_a_peer_is_ahead_is_named() {
          | LAN | idle memory per node | Go memberlist | QUIC |\n\
          | LAN | messages from one sender | Go memberlist | QUIC |"
     );
+}
+
+#[test]
+fn the_bare_socket_does_not_count_as_another_library() {
+    let mut all = made_up();
+    let calls = all.get_mut(&Slice::Calls).unwrap();
+    for (column, median) in [(Net, 2.0), (NetAesGcm, 4.0), (Go, 3.0), (Limit, 1.0)] {
+        calls.add(column, None, [(Figure::Message4MiB, Some(median))]);
+    }
+
+    let text = fill("{leads}\n## Calls\n{table calls Message4MiB}", &all).text;
+    let lead = "| Calls | message of 4 MiB | Go memberlist | UDP and TCP with `aes-gcm` |";
+    assert!(text.contains(lead), "{text}");
 }
 
 #[test]
