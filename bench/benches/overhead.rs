@@ -8,9 +8,7 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use aes_gcm::aead::AeadInOut;
-use aes_gcm::aes::cipher::consts::U12;
-use aes_gcm::{Aes128Gcm, Aes256Gcm, KeyInit, Nonce};
+use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, UnboundKey};
 use memberlist::testing::NodeLayers;
 use memberlist::{Config, Encryption};
 use memberlist_bench_fleet::payload::random_bytes;
@@ -22,6 +20,7 @@ use memberlist_security::{
 const SIZES: [usize; 4] = [64, 512, 1400, 64 * 1024];
 const LABEL: &str = "dc1-prod";
 const KEY: [u8; 32] = [7; 32];
+const NONCE: &[u8; 12] = &[3; 12];
 /// The batches of each case for a packet. Larger contents get fewer.
 const ROUNDS: usize = 4000;
 const BATCH: u32 = 50;
@@ -55,15 +54,14 @@ fn report(what: &str, size: usize, mut cases: Vec<Case<'_>>) {
     println!();
 }
 
-fn sealing<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyring, size: usize) {
+fn sealing(what: &str, cipher: &LessSafeKey, keyring: &Keyring, size: usize) {
     let label = Label::new(LABEL).unwrap();
-    let nonce = Nonce::from([3; 12]);
     let mut content = random_bytes(size, 0);
     let mut packet = random_bytes(HEAD + size + TAG, 0);
     let mut frame = random_bytes(FRAME_HEAD + size + TAG, 0);
     let bare = || {
         let content = black_box(content.as_mut_slice());
-        let tag = cipher.encrypt_inout_detached(&nonce, LABEL.as_bytes(), content.into());
+        let tag = cipher.seal_in_place_separate_tag(NONCE.into(), Aad::from(LABEL), content);
         black_box(tag.is_ok());
     };
     let packets = || {
@@ -85,11 +83,10 @@ fn sealing<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyr
 }
 
 /// Decryption in place changes the message, so all cases include the same copy.
-fn opening<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyring, size: usize) {
+fn opening(what: &str, cipher: &LessSafeKey, keyring: &Keyring, size: usize) {
     let (label, aad) = (Label::new(LABEL).unwrap(), LABEL.as_bytes());
-    let nonce = Nonce::from([3; 12]);
     let mut ciphertext = random_bytes(size, 0);
-    let tag = cipher.encrypt_inout_detached(&nonce, aad, ciphertext.as_mut_slice().into()).unwrap();
+    cipher.seal_in_place_append_tag(NONCE.into(), Aad::from(aad), &mut ciphertext).unwrap();
     let mut packet = random_bytes(HEAD + size, 0);
     let _ = seal(keyring, Version::V1, aad, &mut packet, HEAD).unwrap();
     let mut frame = random_bytes(FRAME_HEAD + size, 0);
@@ -100,7 +97,7 @@ fn opening<C: AeadInOut<NonceSize = U12>>(what: &str, cipher: &C, keyring: &Keyr
     let bare = || {
         a.copy_from_slice(&ciphertext);
         let content = black_box(a.as_mut_slice());
-        cipher.decrypt_inout_detached(&nonce, aad, content.into(), &tag).unwrap();
+        cipher.open_in_place(NONCE.into(), Aad::from(aad), content).unwrap();
     };
     let packets = || {
         b.copy_from_slice(&packet);
@@ -167,8 +164,8 @@ fn node_layers() {
 fn main() {
     node_layers();
     let ring = |bytes: usize| Keyring::new(SecretKey::from_bytes(&KEY[..bytes]).unwrap());
-    let aes128 = Aes128Gcm::new_from_slice(&KEY[..16]).unwrap();
-    let aes256 = Aes256Gcm::new_from_slice(&KEY).unwrap();
+    let aes128 = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &KEY[..16]).unwrap());
+    let aes256 = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &KEY).unwrap());
     for size in SIZES {
         sealing("seal AES-128", &aes128, &ring(16), size);
         sealing("seal AES-256", &aes256, &ring(32), size);
