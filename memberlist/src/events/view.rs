@@ -4,11 +4,14 @@
 //! takes little memory and moves little data. `by_name` contains each index exactly once.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use memberlist_protocol::{Member, MemberState, NodeId};
 
 use crate::events::Event;
+use crate::events::placement::{Candidates, LazyCandidates};
+
+const MAX_CACHED_FLAGS: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
@@ -18,7 +21,10 @@ pub(crate) struct View {
     live: usize,
     /// A cache for `list`, cleared on every change.
     list: Option<Arc<[Member]>>,
-    states: BTreeMap<NodeId, MemberState>,
+    /// Shared only while someone computes candidates.
+    states: Arc<BTreeMap<NodeId, MemberState>>,
+    /// A cache by flag, newest first. An entry is removed when one of its members changes.
+    candidates: Vec<(String, LazyCandidates)>,
 }
 
 impl View {
@@ -46,11 +52,34 @@ impl View {
         self.states.get(name).cloned().unwrap_or_default()
     }
 
+    pub(super) fn candidates(&mut self, flag: &str) -> LazyCandidates {
+        if let Some((_, cached)) = self.candidates.iter().find(|(cached, _)| cached == flag) {
+            return Arc::clone(cached);
+        }
+
+        let (members, states, key) = (self.list(), Arc::clone(&self.states), flag.to_owned());
+        let compute = move || Candidates::new(&members, &states, &key);
+        let candidates: LazyCandidates = Arc::new(LazyLock::new(Box::new(compute)));
+        self.candidates.truncate(MAX_CACHED_FLAGS - 1);
+        self.candidates.insert(0, (flag.to_owned(), Arc::clone(&candidates)));
+        candidates
+    }
+
     pub(crate) fn set_state(&mut self, member: &NodeId, state: MemberState) {
+        let old = self.state(member);
+        self.candidates.retain(|(flag, _)| old.contains_key(flag) == state.contains_key(flag));
+        let states = Arc::make_mut(&mut self.states);
         match state.version() {
-            0 => self.states.remove(member),
-            _ => self.states.insert(member.clone(), state),
+            0 => states.remove(member),
+            _ => states.insert(member.clone(), state),
         };
+    }
+
+    fn clear_caches_of(&mut self, name: &str) {
+        self.list = None;
+        if let Some(state) = self.states.get(name) {
+            self.candidates.retain(|(flag, _)| !state.contains_key(flag));
+        }
     }
 
     /// Applies an event, and returns the name of the member that changed.
@@ -80,13 +109,13 @@ impl View {
 
     pub(crate) fn renew(&mut self, name: &str, incarnation: u32) {
         if let Ok(at) = self.rank(name) {
-            self.list = None;
+            self.clear_caches_of(name);
             self.members[self.by_name[at] as usize].incarnation = incarnation;
         }
     }
 
     pub(crate) fn put(&mut self, member: Member) {
-        self.list = None;
+        self.clear_caches_of(member.id());
         self.live += usize::from(member.state.is_live());
         match self.rank(member.id().as_str()) {
             Ok(at) => {
@@ -104,7 +133,7 @@ impl View {
 
     fn remove(&mut self, name: &str) {
         let Ok(at) = self.rank(name) else { return };
-        self.list = None;
+        self.clear_caches_of(name);
         // `swap_remove` moves the last member into the gap, so update its index.
         let last = self.members.len() as u32 - 1;
         let moved = self.rank(self.members[last as usize].id().as_str());
@@ -136,10 +165,11 @@ pub(crate) mod tests {
     use std::time::Instant;
 
     use bytes::Bytes;
-    use memberlist_protocol::{Config, Membership, NodeState};
+    use memberlist_protocol::{Config, Membership, NodeState, StateBatch};
     use proptest::prelude::*;
 
     use super::*;
+    use crate::events::placement::Placement;
 
     pub(crate) fn member(name: &str) -> Member {
         let addr = "127.0.0.1:7946".parse().unwrap();
@@ -150,7 +180,64 @@ pub(crate) mod tests {
             .own()
     }
 
+    fn state_with(key: &str) -> MemberState {
+        let Member { node, .. } = member("a");
+        let now = Instant::now();
+        let (id, meta) = (node.id.clone(), Bytes::new());
+        let mut machine =
+            Membership::new(Config::lan(), id, node.addr, meta, 1, now, Box::new(())).unwrap();
+        machine.update_state(&StateBatch::new().set(key, ""), now).unwrap();
+        machine.member_state("a")
+    }
+
+    #[test]
+    fn only_a_change_of_its_members_clears_a_cached_flag() {
+        let mut view = View::default();
+        for name in ["ready", "other"] {
+            view.put(member(name));
+            view.set_state(&name.parse().unwrap(), state_with(name));
+        }
+        let cached = view.candidates("ready");
+
+        view.renew("other", 9);
+        view.set_state(&"ready".parse().unwrap(), state_with("ready"));
+        assert!(Arc::ptr_eq(&cached, &view.candidates("ready")));
+
+        view.renew("ready", 9);
+        assert_eq!(view.candidates("ready").placement.members()[0].incarnation, 9);
+        assert_ne!(cached.placement.members()[0].incarnation, 9);
+    }
+
     proptest! {
+        #[test]
+        fn cached_candidates_equal_computed_ones(
+            steps in prop::collection::vec((0..7_u8, 0..6_u8, any::<u32>()), 0..100),
+        ) {
+            let mut view = View::default();
+            for (step, name, incarnation) in steps {
+                let mut new = member(&format!("n{name}"));
+                new.incarnation = incarnation;
+                new.state = if step == 0 { NodeState::Alive } else { NodeState::Dead };
+                let id = new.id().clone();
+                match step {
+                    0 | 1 => view.put(new),
+                    2 => view.remove(&id),
+                    3 => view.renew(&id, incarnation),
+                    4 => view.set_state(&id, MemberState::default()),
+                    5 => view.set_state(&id, state_with("a")),
+                    _ => view.set_state(&id, state_with("b")),
+                }
+                for flag in ["a", "b"] {
+                    let members = view.list();
+                    let has_flag = |it: &&Member| view.state(it.id()).contains_key(flag);
+                    let expected: Placement = members.iter().filter(has_flag).cloned().collect();
+                    let cached = view.candidates(flag);
+                    prop_assert_eq!(cached.placement.members(), expected.members());
+                    prop_assert_eq!(cached.owner_of(b"key"), expected.owners("key", 1).pop());
+                }
+            }
+        }
+
         /// A map is sorted by name as well, so both must have the same members.
         #[test]
         fn the_view_equals_a_sorted_map(

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::Memberlist;
 use super::leave::LEAVE_CHECK_INTERVAL;
 use crate::command::Command;
-use crate::events::placement::{Placement, weight};
+use crate::events::placement::Placement;
 use crate::events::placement_watch::PlacementWatch;
 use crate::events::state_watch::StateWatch;
 
@@ -142,25 +142,14 @@ impl<T: Transport> Memberlist<T> {
     /// Each call computes one hash for each member.
     /// [The manual](crate::guide::applications#a-sharded-service) has an example.
     pub fn owner_of(&self, key: impl AsRef<[u8]>, flag: &str) -> Option<Member> {
-        let members = self.known_members();
-        let mut owner: Option<(u64, &Member)> = None;
-        for member in members.iter().filter(|member| member.state.is_live()) {
-            let weight = weight(member.id(), key.as_ref());
-            // Check the weight first, because reading the state takes a lock.
-            if owner.is_none_or(|(highest, _)| weight > highest)
-                && self.member_state(member.id()).contains_key(flag)
-            {
-                owner = Some((weight, member));
-            }
-        }
-        owner.map(|(_, member)| member.clone())
+        self.inner.shared.hub.candidates(flag).owner_of(key.as_ref())
     }
 
     /// Returns a snapshot of the live members whose [state](Self::member_state) has the key `flag`,
     /// to compute several owners of a key.
     ///
     /// Unlike [`owner_of`](Self::owner_of), a [`Placement`] avoids members that are not steady. The
-    /// call reads all members, so use one snapshot for many keys.
+    /// node caches the snapshots of 32 flags, each until one of its members changes.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -173,7 +162,7 @@ impl<T: Transport> Memberlist<T> {
     /// # Ok(()) }
     /// ```
     pub fn placement(&self, flag: &str) -> Placement {
-        self.inner.shared.hub.placement(flag)
+        self.inner.shared.hub.candidates(flag).placement.clone()
     }
 
     /// Watches the [`placement`](Self::placement) for `flag`, coalescing bursts of changes.
