@@ -148,3 +148,31 @@ fn messages_stop_waiting_for_turns_when_the_inbox_has_room_again() {
     let once_full = allocations_per_message(2000);
     assert!(once_full < never_full + 2.0, "{once_full} allocations instead of {never_full}");
 }
+
+/// The sockets are real, because the in-memory network allocates for each write.
+#[test]
+fn a_large_message_allocates_little_besides_its_payload() {
+    const MESSAGES: usize = 50;
+    const BYTES: usize = 64 * 1024;
+    let _counting = lock(&COUNTING);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let allocated = runtime.block_on(async {
+        let transport = NetTransport::bind_addr("127.0.0.1:0".parse().unwrap()).unwrap();
+        let (receiver, mut messages) = builder(0).messages();
+        let receiver = receiver.start(transport).await.unwrap();
+        let mut config = Config::lan("sender");
+        config.protocol.compression = false;
+        let sender = Memberlist::bind("127.0.0.1:0", config).await.unwrap();
+        sender.join(receiver.addr()).await.unwrap();
+        tokio::spawn(async move { while messages.next().await.is_some() {} });
+
+        let payload = memberlist::Bytes::from(vec![7; BYTES]);
+        sender.send_reliable("n0", payload.clone()).await.unwrap();
+        let region = Region::new(ALLOCATOR);
+        for _ in 0..MESSAGES {
+            sender.send_reliable("n0", payload.clone()).await.unwrap();
+        }
+        region.change().bytes_allocated / MESSAGES
+    });
+    assert!(allocated < 3 * BYTES, "{allocated} bytes");
+}

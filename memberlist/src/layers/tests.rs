@@ -122,16 +122,13 @@ fn through_stream(
     let dialect = from.format.for_unknown_peers();
     let mut writer = StreamWriter::of_dialler(Arc::clone(from), None);
     let mut message = MessageFrames::user(dialect, payload.to_vec().into());
-    let (mut number, mut began, mut bytes, mut out) =
-        (FrameNumber::default(), false, Vec::new(), Vec::new());
-    while writer.wrap(&mut out, |out| {
+    let (mut number, mut began, mut bytes) = (FrameNumber::default(), false, Vec::new());
+    while writer.wrap(&mut bytes, |out| {
         if !std::mem::replace(&mut began, true) {
             preamble(dialect, out);
         }
         message.next_record(&mut number, out)
-    })? {
-        bytes.extend_from_slice(&out);
-    }
+    })? {}
     let mut reader = StreamReader::of_dialler(Arc::clone(to));
     let mut messages = MessageReader::new(to.format, StreamLimits::default(), 0);
     let (mut rest, mut sizes) = (&bytes[..], pieces.iter().cycle());
@@ -291,6 +288,7 @@ fn answers_in_gos_format_are_not_bound_to_their_request() {
         let mut writer = StreamWriter::of_answer(Arc::clone(&both));
         writer.answer(&reader, dialect);
         let mut answer = MessageFrames::error(Dialect::Hashicorp, "no");
+        out.clear();
         writer.wrap(&mut out, |out| answer.next_record(&mut number, out)).unwrap();
         let mut answer_reader = StreamReader::of_answer(Arc::clone(&both));
         answer_reader.expect_answer(&asked, Dialect::Hashicorp);

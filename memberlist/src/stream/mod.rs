@@ -3,6 +3,7 @@
 //! The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
 //! [`open`] starts a stream, and [`channel`] sends and receives its messages.
 
+pub(crate) mod buffers;
 pub(crate) mod challenge;
 pub(crate) mod channel;
 pub(crate) mod context;

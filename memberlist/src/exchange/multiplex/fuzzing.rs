@@ -72,7 +72,8 @@ pub fn sample_batch() -> Vec<u8> {
         Entry::Done(1),
         Entry::Start(Start::new(2, Head::Message(MessageId::from_bytes([7; 16])), &"note".into())),
         Entry::Receipt(2, 0),
-        Entry::End(3),
+        Entry::Start(Start::new(3, Head::Pull, &"pull".into())),
+        Entry::End(4),
     ];
     let mut batch = Vec::new();
     for entry in entries {

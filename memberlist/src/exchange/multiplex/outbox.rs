@@ -13,6 +13,8 @@ use super::entry::{Entry, PIECE_BYTES, Start};
 pub(super) struct Outbox {
     /// Entries without a payload.
     signals: VecDeque<Entry>,
+    /// Signals that wait for the next start, or for [`flush`](Self::flush).
+    deferred: Vec<Entry>,
     starts: BTreeMap<u32, Start>,
     /// The unwritten remainders of payloads that are sent in pieces.
     payloads: BTreeMap<u32, Bytes>,
@@ -25,13 +27,22 @@ impl Outbox {
         self.wake_writer();
     }
 
+    pub(super) fn defer(&mut self, signal: Entry) {
+        self.deferred.push(signal);
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.signals.extend(self.deferred.drain(..));
+        self.wake_writer();
+    }
+
     pub(super) fn unwritten_signals(&self) -> usize {
         self.signals.len()
     }
 
     pub(super) fn start(&mut self, start: Start) {
         self.starts.insert(start.id, start);
-        self.wake_writer();
+        self.flush();
     }
 
     pub(super) fn send_in_pieces(&mut self, id: u32, payload: Bytes) {
@@ -57,20 +68,20 @@ impl Outbox {
         self.starts.remove(&id).is_some()
     }
 
-    /// Returns the next batch, and calls `on_complete` for each payload that it finishes. If the
-    /// batch is empty, `writer` is woken by the next entry.
-    pub(super) fn next_batch(
+    /// Fills an empty batch, and calls `on_complete` for each payload that it finishes. If there's
+    /// nothing to send, `writer` is woken by the next entry.
+    pub(super) fn fill_batch(
         &mut self,
         writer: &Waker,
+        batch: &mut Vec<u8>,
         mut on_complete: impl FnMut(u32),
-    ) -> Vec<u8> {
-        let mut batch = Vec::new();
+    ) {
         // The last start and one piece can each overshoot by `PIECE_BYTES`. The total still stays
         // below `MAX_BATCH_BYTES`, which the peer enforces.
         while batch.len() < PIECE_BYTES {
             // Signals go first, because they're tiny and the peer is waiting for them.
             if let Some(signal) = self.signals.pop_front() {
-                signal.write(&mut batch);
+                signal.write(batch);
                 continue;
             }
             // Call IDs must ascend, because `Entry::End` rejects everything from one ID onwards.
@@ -78,7 +89,7 @@ impl Outbox {
             if start.payload.is_some() {
                 on_complete(id);
             }
-            Entry::Start(start).write(&mut batch);
+            Entry::Start(start).write(batch);
         }
 
         // Send large payloads one at a time, so that the first finishes and frees its memory early.
@@ -87,7 +98,7 @@ impl Outbox {
         if let Some(mut rest) = first.filter(|rest| !self.starts.contains_key(rest.key())) {
             let id = *rest.key();
             let len = rest.get().len().min(PIECE_BYTES);
-            Entry::Piece(id, rest.get_mut().split_to(len)).write(&mut batch);
+            Entry::Piece(id, rest.get_mut().split_to(len)).write(batch);
             if rest.get().is_empty() {
                 rest.remove();
                 on_complete(id);
@@ -97,6 +108,5 @@ impl Outbox {
         if batch.is_empty() {
             self.writer = Some(writer.clone());
         }
-        batch
     }
 }

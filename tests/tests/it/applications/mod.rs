@@ -22,6 +22,7 @@ mod short_programs;
 mod singleton;
 mod state_repair;
 mod stopping;
+mod stream_reuse;
 mod subscriptions;
 mod typed;
 mod values;
