@@ -151,7 +151,7 @@ fn messages_stop_waiting_for_turns_when_the_inbox_has_room_again() {
 
 /// The sockets are real, because the in-memory network allocates for each write.
 #[test]
-fn a_large_message_allocates_little_besides_its_payload() {
+fn large_messages_reuse_their_buffers() {
     const MESSAGES: usize = 50;
     const BYTES: usize = 64 * 1024;
     let _counting = lock(&COUNTING);
@@ -175,4 +175,32 @@ fn a_large_message_allocates_little_besides_its_payload() {
         region.change().bytes_allocated / MESSAGES
     });
     assert!(allocated < 3 * BYTES, "{allocated} bytes");
+}
+
+#[test]
+fn an_idle_stream_keeps_no_large_buffers() {
+    let _counting = lock(&COUNTING);
+    let kept = heap_after_large_requests();
+    assert!(kept < 500_000, "{kept} bytes");
+}
+
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn heap_after_large_requests() -> usize {
+    let cluster = Cluster::in_memory(1);
+    let (server, mut requests) = builder(0).requests();
+    let _server = cluster.start_and_join(0, server).await;
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            request.respond(vec![7; 1 << 20]);
+        }
+    });
+    let client = cluster.start_and_join(1, builder(1)).await;
+
+    let region = Region::new(ALLOCATOR);
+    for _ in 0..3 {
+        client.request("n0", "", Duration::from_secs(10)).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    let change = region.change();
+    change.bytes_allocated.saturating_sub(change.bytes_deallocated)
 }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::entry::{Entry, PIECE_BYTES, Start};
+use crate::stream::buffers::Buffers;
 
 /// Each batch holds signals, then starts, then one piece, so that a large payload shares the
 /// bandwidth with small ones.
@@ -98,9 +99,11 @@ impl Outbox {
         if let Some(mut rest) = first.filter(|rest| !self.starts.contains_key(rest.key())) {
             let id = *rest.key();
             let len = rest.get().len().min(PIECE_BYTES);
-            Entry::Piece(id, rest.get_mut().split_to(len)).write(batch);
-            if rest.get().is_empty() {
-                rest.remove();
+            Entry::Piece(id, rest.get().slice(..len)).write(batch);
+            if len < rest.get().len() {
+                rest.get_mut().advance(len);
+            } else {
+                Buffers::shared().recycle(rest.remove());
                 on_complete(id);
             }
         }

@@ -92,3 +92,24 @@ async fn an_extra_stream_without_a_backlog_does_not_prolong_the_timeout() {
         assert!(took < 12 * SECOND, "{took:?} beside {large_messages} large messages");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pull_of_member_state_soon_gives_up_on_a_forgotten_stream() {
+    let cluster = Cluster::in_memory(1);
+    let (writer, _messages) = builder(0).messages();
+    let writer = cluster.start_at(addr(0), writer).await;
+    let firewall = Firewall::default();
+    let transport = Wrapped::new(cluster.network().bind(addr(1)).unwrap(), firewall.clone());
+    let reader = builder(1).start(transport).await.unwrap();
+    reader.join(addr(0)).await.unwrap();
+    reader.send_reliable("n0", "opens the stream").await.unwrap();
+
+    firewall.restarts.fetch_add(1, Relaxed);
+    // Only the first pull waits for the stream.
+    for (seed, limit) in [(1, SECOND), (2, SECOND / 4)] {
+        let value = super::requests::noise(seed, 4000);
+        writer.set_state("key", &value).await.unwrap();
+        sleep(limit).await;
+        assert!(reader.member_state("n0").get("key") == Some(&value[..]), "change {seed}");
+    }
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use memberlist::memory::LinkConfig;
-use memberlist::{Builder, Config, Encryption};
+use memberlist::{Builder, Config, Encryption, StateBatch};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::keyring;
 use memberlist_tests::transport::{Hooks, Tape, Traffic};
@@ -126,12 +126,40 @@ async fn a_rare_change_of_member_state_leaves_no_stream_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_probes_an_idle_node_pulls_no_member_state() {
-    let without_probes = |config: &mut Config| config.protocol.probe_interval = Duration::ZERO;
+async fn without_probes_a_node_compares_member_state_once_a_second() {
+    let without_probes = |config: &mut Config| {
+        config.protocol = Config::lan("").protocol;
+        config.protocol.probe_interval = Duration::ZERO;
+    };
     let trio = Trio::start(Over::Memory, SECOND / 1000, without_probes).await;
     trio.change_state(1, 4000, 30 * SECOND).await;
     let pulls = trio.nodes[1].stats().await.unwrap().member_state_pulls;
-    assert!(pulls <= 2, "{pulls}");
+    assert!(pulls <= 32, "{pulls}");
+
+    trio.cluster.network().partition(&[addr(0)], &[addr(1), addr(2)]);
+    trio.nodes[0].set_state("lost", "").await.unwrap();
+    sleep(5 * SECOND).await;
+    trio.cluster.network().heal();
+    sleep(3 * SECOND).await;
+    assert!(trio.nodes[1].member_state("n0").contains_key("lost"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_pull_gets_its_own_stream() {
+    let trio = Trio::start(Over::Memory, SECOND / 1000, |_| ()).await;
+    trio.ask(1).await;
+    trio.nodes[2].shutdown().await;
+    sleep(60 * SECOND).await;
+    trio.ask(1).await;
+
+    for (values, dials) in [(1, 0), (4, 1)] {
+        let before = trio.usage.dials.load(Relaxed);
+        let set = |batch: StateBatch, key| batch.set(format!("k{key}"), noise(values, 30_000));
+        trio.nodes[0].update_state((0..values).fold(StateBatch::new(), set)).await.unwrap();
+        sleep(SECOND / 10).await;
+        assert_eq!(trio.nodes[1].member_state("n0").len() as u64, values);
+        assert_eq!(trio.usage.dials.load(Relaxed) - before, dials);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,7 +168,7 @@ async fn a_rapid_request_carries_the_acknowledgement_of_the_previous_one() {
     const REQUEST_BYTES: usize = 44 + 13;
     const DONE_BYTES: usize = 5;
     let trio = Trio::start(Over::Memory, Duration::ZERO, |_| ()).await;
-    trio.ask(3).await;
+    trio.ask(10).await;
     trio.take_written();
     trio.ask(100).await;
     assert_eq!(trio.take_written(), 100 * (REQUEST_BYTES + DONE_BYTES));
@@ -149,13 +177,13 @@ async fn a_rapid_request_carries_the_acknowledgement_of_the_previous_one() {
 #[tokio::test(start_paused = true)]
 async fn a_server_leaves_promptly_after_its_caller_has_stopped_or_vanished() {
     for over in [Over::Memory, Over::Quic] {
-        for (requests, is_shut_down) in [(1, false), (1, true), (20, false), (20, true)] {
+        for (requests, is_shut_down) in [(3, false), (3, true), (20, false), (20, true)] {
             let trio = Trio::start(over, Duration::ZERO, |_| ()).await;
             trio.ask(requests).await;
             if is_shut_down {
                 trio.nodes[1].shutdown().await;
             } else {
-                sleep(Duration::from_millis(if requests == 1 { 1 } else { 7 })).await;
+                sleep(Duration::from_millis(if requests == 3 { 1 } else { 7 })).await;
                 trio.cluster.network().vanish(addr(1));
             }
 
