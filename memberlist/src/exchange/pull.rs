@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use memberlist_protocol::wire::topics;
-use memberlist_protocol::{Capability, ExchangeError, Peer};
+use memberlist_protocol::{Capability, ExchangeError, Node, Peer};
 use memberlist_transport::lock;
 use tokio::time::{Instant, timeout};
 
@@ -31,6 +32,10 @@ const FREQUENT_PULLS: usize = 2;
 pub(crate) struct RecentPulls(Mutex<Vec<(Peer, Instant, bool)>>);
 
 impl RecentPulls {
+    fn add(&self, peer: &Peer, is_suitable: bool) {
+        lock(&self.0).push((peer.clone(), Instant::now(), is_suitable));
+    }
+
     /// Returns the number of recent pulls, or `None` if any didn't suit a multiplexed stream.
     fn count(&self, peer: &Peer) -> Option<usize> {
         let mut pulls = lock(&self.0);
@@ -47,32 +52,51 @@ pub(super) async fn ask(
     peer: &Peer,
     body: Bytes,
 ) -> Result<Bytes, ExchangeError> {
-    let note = |is_suitable| {
-        lock(&shared.recent_pulls.0).push((peer.clone(), Instant::now(), is_suitable))
+    let Some(member) = member_to_call(shared, streams, peer).filter(|_| body.len() <= PIECE_BYTES)
+    else {
+        return ask_on_own_stream(&**transport, shared, peer, body).await;
     };
-    if let Some(recent) = shared.recent_pulls.count(peer)
-        && let Some(member) = peer.name.as_ref().and_then(|name| shared.hub.member(name))
-        && member.node.supports(Capability::MultiplexesPulls)
-        && body.len() <= PIECE_BYTES
-        && (recent >= FREQUENT_PULLS || streams.is_answering(&member.node))
-    {
-        let call = Call::new(member.node, body.clone());
-        // The stream may be dead, although a dial would work. Pulls are safe to repeat.
-        let attempt = streams.send(transport, shared, &call, Purpose::Pull);
-        if let Ok(Ok(Response { status: ACCEPTED, body })) =
-            timeout(shared.probe_timeout, attempt).await
-        {
-            note(true);
-            return Ok(body);
-        }
-        note(false);
-    }
 
-    let mut channel = shared.context.open(&**transport, peer).await?;
+    let call = Call::new(member, body.clone());
+    let multiplexed = streams.send(transport, shared, &call, Purpose::Pull).map(|response| {
+        response.ok().filter(|response| response.status == ACCEPTED).map(|response| response.body)
+    });
+    let multiplexed = multiplexed.shared();
+    let prompt = timeout(shared.probe_timeout, multiplexed.clone()).await.ok().flatten();
+    shared.recent_pulls.add(peer, prompt.is_some());
+
+    // The stream may be dead although a dial would work, or the link may just be slow. Pulls are
+    // safe to repeat, so take whichever response comes first.
+    tokio::select! {
+        biased;
+        Some(response) = multiplexed.clone() => Ok(response),
+        response = ask_on_own_stream(&**transport, shared, peer, body) => match response {
+            Ok(response) => Ok(response),
+            Err(error) => multiplexed.await.ok_or(error),
+        },
+    }
+}
+
+/// Returns the member if its pull should be multiplexed.
+fn member_to_call(shared: &Shared, streams: &CallStreams, peer: &Peer) -> Option<Arc<Node>> {
+    let recent = shared.recent_pulls.count(peer)?;
+    let member = shared.hub.member(peer.name.as_ref()?)?.node;
+    let pays_off = recent >= FREQUENT_PULLS || streams.is_answering(&member);
+    (pays_off && member.supports(Capability::MultiplexesPulls)).then_some(member)
+}
+
+async fn ask_on_own_stream(
+    transport: &dyn DynTransport,
+    shared: &Shared,
+    peer: &Peer,
+    body: Bytes,
+) -> Result<Bytes, ExchangeError> {
+    let mut channel = shared.context.open(transport, peer).await?;
     let began = Instant::now();
-    let response = channel.request(peer, topics::MEMBER_STATE, body).await?;
-    note(response.len() <= PIECE_BYTES && began.elapsed() < shared.probe_timeout);
-    Ok(response)
+    let response = channel.request(peer, topics::MEMBER_STATE, body).await;
+    let is_small = response.as_ref().is_ok_and(|body| body.len() <= PIECE_BYTES);
+    shared.recent_pulls.add(peer, is_small && began.elapsed() < shared.probe_timeout);
+    response
 }
 
 /// Serves a pull on a multiplexed stream.

@@ -163,6 +163,19 @@ async fn a_large_pull_gets_its_own_stream() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_multiplexed_pull_completes_on_a_very_slow_link() {
+    let lan = |config: &mut Config| config.protocol = Config::lan("").protocol;
+    let trio = Trio::start(Over::Memory, SECOND / 50, lan).await;
+    trio.change_state(6, 4000, SECOND).await;
+    trio.cluster.network().set_bandwidth(addr(0), Some(5000));
+
+    let set = |batch: StateBatch, key| batch.set(format!("k{key}"), noise(key, 30_000));
+    trio.nodes[0].update_state((0..2).fold(StateBatch::new(), set)).await.unwrap();
+    sleep(60 * SECOND).await;
+    assert!(trio.nodes.iter().all(|node| node.member_state("n0").contains_key("k1")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rapid_request_carries_the_acknowledgement_of_the_previous_one() {
     /// A batch's framing and encryption, and a request's entry.
     const REQUEST_BYTES: usize = 44 + 13;
