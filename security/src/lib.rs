@@ -12,6 +12,9 @@
 //! HashiCorp's Go memberlist. Other frames aren't, because their place is authenticated.
 //! `memberlist` uses those for everything on a stream after the dialling side's first frame.
 //!
+//! The cipher comes from the `aes-gcm` crate. The `aws-lc-rs` feature uses that library instead,
+//! which is faster for large messages but needs a C compiler. Both produce the same bytes.
+//!
 //! # Bytes
 //!
 //! ```text
