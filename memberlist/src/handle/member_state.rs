@@ -139,7 +139,8 @@ impl<T: Transport> Memberlist<T> {
     /// move. Nodes that see the same members and flags agree on the owner, across platforms and
     /// releases. Suspect members keep their keys. Returns `None` if no member has the flag.
     ///
-    /// Each call computes one hash for each member.
+    /// Each call computes one hash for each member with the flag, from the same cache as
+    /// [`placement`](Self::placement).
     /// [The manual](crate::guide::applications#a-sharded-service) has an example.
     pub fn owner_of(&self, key: impl AsRef<[u8]>, flag: &str) -> Option<Member> {
         self.inner.shared.hub.candidates(flag).owner_of(key.as_ref())
