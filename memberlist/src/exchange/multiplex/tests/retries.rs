@@ -9,7 +9,6 @@ use memberlist_protocol::{ExchangeError, Node, Peer, Versions};
 use memberlist_transport::memory::{MemoryNetwork, MemoryTransport};
 use tokio::time::Instant;
 
-use super::entry::{Entry, Head, Start};
 use crate::dyn_transport::DynTransport;
 use crate::error::SendError;
 use crate::events::view::tests::member;
@@ -17,6 +16,7 @@ use crate::events::{Event, Notice};
 use crate::exchange::Shared;
 use crate::exchange::call::ACCEPTED;
 use crate::exchange::caller::Caller;
+use crate::exchange::multiplex::entry::{Entry, Head, Start};
 use crate::exchange::multiplex::pool::CallStreams;
 use crate::exchange::reliable::MessageId;
 use crate::stream::channel::Channel;

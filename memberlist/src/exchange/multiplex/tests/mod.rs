@@ -1,6 +1,8 @@
 //! Tests of the entries, their order, and clients that are slow.
 //! `tests/tests/it/applications/request_load.rs` tests whole nodes.
 
+mod retries;
+
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
