@@ -22,10 +22,9 @@ use crate::dyn_transport::DynTransport;
 
 /// Response status: repeat the pull on its own stream.
 const REJECTED: u8 = 5;
+/// A second pull from a member within this time opens a multiplexed stream. For rarer ones, its
+/// keepalives would cost more than the dials.
 const RECENT: Duration = Duration::from_secs(10);
-/// After this many recent pulls from a member, the next one opens a multiplexed stream. For fewer,
-/// its keepalives would cost more than the dials.
-const FREQUENT_PULLS: usize = 2;
 
 /// Each pull's source, its end, and whether it suited a multiplexed stream.
 #[derive(Default)]
@@ -81,7 +80,7 @@ pub(super) async fn ask(
 fn member_to_call(shared: &Shared, streams: &CallStreams, peer: &Peer) -> Option<Arc<Node>> {
     let recent = shared.recent_pulls.count(peer)?;
     let member = shared.hub.member(peer.name.as_ref()?)?.node;
-    let pays_off = recent >= FREQUENT_PULLS || streams.is_answering(&member);
+    let pays_off = recent > 0 || streams.is_answering(&member);
     (pays_off && member.supports(Capability::MultiplexesPulls)).then_some(member)
 }
 

@@ -22,7 +22,7 @@ const ROWS: [(Figure, &str, usize, usize); 7] = [
     (Figure::Request64B, "request", 64, 10_000),
     (Figure::Request64KiB, "request", 64 << 10, 2000),
     (Figure::Request4MiB, "request", 4 << 20, 50),
-    (Figure::StateChange4KiB, "state", 4 << 10, 30),
+    (Figure::StateChange4KiB, "state", 4 << 10, 100),
 ];
 
 /// A trial runs this many times fewer operations.
