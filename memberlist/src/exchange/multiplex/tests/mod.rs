@@ -16,7 +16,6 @@ use memberlist_transport::Transport;
 use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::duplex;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::client::{ClientStream, Role};
@@ -24,7 +23,7 @@ use super::early::Dialler;
 use super::entry::{Entry, Head, Opening, PIECE_BYTES, Pieces, Start};
 use super::outbox::Outbox;
 use super::quotas::Quotas;
-use super::served::{MAX_UNWRITTEN_SIGNALS, ServedCalls};
+use super::served::{MAX_UNWRITTEN_SIGNALS, ServedCalls, Tasks};
 use super::server::CallServer;
 use crate::command::Commands;
 use crate::exchange::Shared;
@@ -375,7 +374,7 @@ async fn a_stream_may_have_one_waiting_message_when_the_quota_is_used_up() {
     for id in 0..3 {
         message(id, id, &Bytes::new()).write(&mut batch);
     }
-    calls.handle_batch(batch.into(), &mut JoinSet::new()).unwrap();
+    calls.handle_batch(batch.into(), &mut Tasks::default()).unwrap();
     let mut batch = Vec::new();
     calls.fill_batch(Waker::noop(), &mut batch);
     let receipts = entries(batch);
