@@ -195,7 +195,7 @@ impl ScriptedClient {
         for entry in entries {
             entry.write(&mut batch);
         }
-        let is_open = self.writer.send(batch.into()).await.is_ok();
+        let is_open = self.writer.send([batch.into()]).await.is_ok();
         sleep(self.server.context.timeout / 3).await;
         is_open
     }

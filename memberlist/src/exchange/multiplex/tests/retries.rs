@@ -88,7 +88,7 @@ async fn a_retry_after_a_broken_stream_has_the_same_identifier() {
         assert_eq!(first, second);
         let mut receipt = Vec::new();
         Entry::Receipt(call, ACCEPTED).write(&mut receipt);
-        writer.send(receipt.into()).await.unwrap();
+        writer.send([receipt.into()]).await.unwrap();
         writer
     };
     assert_eq!(tokio::join!(a.send(), receiving).0, Ok(()));
