@@ -9,8 +9,8 @@ use memberlist::protocol::NodeState;
 use memberlist::quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
 use memberlist::security::{Keyring, SecretKey};
 use memberlist::{
-    AnyTransport, Builder, Config, Encryption, Event, IncomingRequests, Memberlist, Messages,
-    Subscription, TransportConfig, TransportKind,
+    AnyTransport, Builder, Bytes, Config, Delegate, Encryption, Event, IncomingRequests,
+    Memberlist, Messages, Subscription, TransportConfig, TransportKind,
 };
 use memberlist_bench_fleet::protocol::{CallKind, Hello};
 use memberlist_bench_fleet::{Implementation, KEY, Node, Observer, Spec};
@@ -65,6 +65,9 @@ pub struct Options {
     /// Use `ring` for TLS instead of aws-lc-rs
     #[arg(long)]
     ring: bool,
+    /// Exchange application state through a delegate
+    #[arg(long)]
+    shares_state: bool,
 }
 
 /// Installs `ring` for the whole process, with the cipher suite that the library prefers.
@@ -131,11 +134,28 @@ impl Implementation for Ours {
             config.encryption = Some(Encryption::new(Keyring::new(key)));
         }
         let (builder, messages) = Builder::new(config).messages();
-        let (builder, requests) = builder.requests();
+        let (mut builder, requests) = builder.requests();
+        if self.options.shares_state {
+            builder = builder.delegate(SharedState(observer.clone()));
+        }
         let node = builder.start(transport).await.map_err(|error| error.to_string())?;
         tokio::spawn(observe(node.subscribe(), messages, observer));
         tokio::spawn(respond(requests));
         Ok(OurNode(node))
+    }
+}
+
+struct SharedState(Observer);
+
+impl Delegate for SharedState {
+    fn local_state(&self, _join: bool) -> Bytes {
+        vec![self.0.writes()].into()
+    }
+
+    fn merge_remote_state(&self, state: Bytes, _join: bool) {
+        if let [writes] = state[..] {
+            self.0.merge_writes(writes);
+        }
     }
 }
 

@@ -171,6 +171,11 @@ func (f *fleet) execute(command fleetCommand) (fleetAnswer, error) {
 		return f.split(command.Boundary), nil
 	case "heal":
 		return f.heal(time.Duration(command.QuietMs)*time.Millisecond, deadline), nil
+	case "write_state":
+		f.writeState(command.Boundary)
+		return fleetAnswer{}, nil
+	case "await_state":
+		return f.awaitState(deadline), nil
 	case "kill":
 		return f.kill(numbers, deadline)
 	case "leave":
@@ -277,6 +282,36 @@ func (f *fleet) heal(quiet time.Duration, deadline time.Time) (answer fleetAnswe
 		}
 	}
 	return answer
+}
+
+// The bits that the two sides of a partition set in the application state.
+const firstWrite, secondWrite = 1, 2
+
+func (f *fleet) writeState(boundary int) {
+	for number, slot := range f.slots {
+		if number < boundary {
+			slot.relay.writes.Or(firstWrite)
+		} else {
+			slot.relay.writes.Or(secondWrite)
+		}
+	}
+}
+
+// awaitState waits until every node has both writes.
+func (f *fleet) awaitState(deadline time.Time) fleetAnswer {
+	began := time.Now()
+	for {
+		missing := 0
+		for _, slot := range f.slots {
+			if slot.relay.writes.Load() != firstWrite|secondWrite {
+				missing++
+			}
+		}
+		if missing == 0 || !time.Now().Before(deadline) {
+			return fleetAnswer{TookMs: took(began, missing), Missing: missing}
+		}
+		time.Sleep(fleetLookEvery)
+	}
 }
 
 func (f *fleet) running() []*memberlist.Memberlist {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -129,6 +130,8 @@ type relay struct {
 	observations *observations
 	arrivals     *arrivals
 	queue        memberlist.TransmitLimitedQueue
+	// The application state, which has one bit per write.
+	writes atomic.Uint32
 
 	lock sync.Mutex
 	node *memberlist.Memberlist
@@ -184,8 +187,20 @@ func (r *relay) GetBroadcasts(overhead, limit int) [][]byte {
 	return r.queue.GetBroadcasts(overhead, limit)
 }
 
-func (r *relay) NotifyJoin(*memberlist.Node)       {}
-func (r *relay) NotifyUpdate(*memberlist.Node)     {}
-func (r *relay) NodeMeta(int) []byte               { return nil }
-func (r *relay) LocalState(bool) []byte            { return nil }
-func (r *relay) MergeRemoteState(_ []byte, _ bool) {}
+// LocalState is empty until the first write, so it adds no traffic to the other measurements.
+func (r *relay) LocalState(bool) []byte {
+	if writes := r.writes.Load(); writes != 0 {
+		return []byte{byte(writes)}
+	}
+	return nil
+}
+
+func (r *relay) MergeRemoteState(state []byte, _ bool) {
+	if len(state) == 1 {
+		r.writes.Or(uint32(state[0]))
+	}
+}
+
+func (r *relay) NotifyJoin(*memberlist.Node)   {}
+func (r *relay) NotifyUpdate(*memberlist.Node) {}
+func (r *relay) NodeMeta(int) []byte           { return nil }

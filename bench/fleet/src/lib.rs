@@ -111,6 +111,16 @@ impl Observer {
     pub fn received(&self, bytes: usize) {
         self.observations.received(self.number, bytes);
     }
+
+    /// Returns the node's application state, for a push/pull.
+    pub fn writes(&self) -> u8 {
+        self.observations.writes(self.number)
+    }
+
+    /// Call this when the node receives a peer's application state.
+    pub fn merge_writes(&self, writes: u8) {
+        self.observations.merge_writes(self.number, writes);
+    }
 }
 
 /// Runs the program of a library: executes the commands of standard input until its end.

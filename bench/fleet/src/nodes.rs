@@ -14,6 +14,9 @@ use crate::{Implementation, Node, Observations, Observer, Spec};
 
 /// The interval between checks whether a command is complete.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// The bits that the two sides of a partition set in the application state.
+const FIRST_WRITE: u8 = 1;
+const SECOND_WRITE: u8 = 2;
 
 /// The nodes of one process.
 #[derive(Debug)]
@@ -96,6 +99,14 @@ impl<I: Implementation> Fleet<I> {
             Command::Heal { quiet_ms, limit_ms } => {
                 Ok(self.heal(limit(quiet_ms), limit(limit_ms)).await)
             }
+            Command::WriteState { boundary } => {
+                for number in 0..self.slots.len() {
+                    let write = if number < boundary { FIRST_WRITE } else { SECOND_WRITE };
+                    self.observations.merge_writes(number, write);
+                }
+                Ok(Answer::default())
+            }
+            Command::AwaitState { limit_ms } => Ok(self.await_state(limit(limit_ms)).await),
         };
         let answer = done.unwrap_or_else(Answer::failed);
         Answer { false_deaths: self.observations.false_deaths(), ..answer }
@@ -295,6 +306,15 @@ impl<I: Implementation> Fleet<I> {
                 };
             }
         }
+    }
+
+    async fn await_state(&self, limit: Duration) -> Answer {
+        let began = Instant::now();
+        let is_stale = |node: &usize| self.observations.writes(*node) != FIRST_WRITE | SECOND_WRITE;
+        let stale_count = || (0..self.slots.len()).filter(is_stale).count();
+        wait_until(limit, || stale_count() == 0).await;
+        let missing = stale_count();
+        Answer { took_ms: took(began, missing), missing, ..Answer::default() }
     }
 
     fn running(&self, numbers: &[usize]) -> Vec<Arc<I::Node>> {

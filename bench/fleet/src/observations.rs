@@ -25,6 +25,8 @@ struct State {
     awaited: usize,
     /// The time at which each node received it.
     receipts: HashMap<usize, Instant>,
+    /// The application state of each node, which has one bit per write.
+    writes: HashMap<usize, u8>,
 }
 
 impl Observations {
@@ -84,6 +86,14 @@ impl Observations {
         let mut state = self.state();
         state.awaited = bytes;
         state.receipts.clear();
+    }
+
+    pub(crate) fn writes(&self, node: usize) -> u8 {
+        self.state().writes.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn merge_writes(&self, node: usize, writes: u8) {
+        *self.state().writes.entry(node).or_default() |= writes;
     }
 
     pub(crate) fn false_deaths(&self) -> usize {

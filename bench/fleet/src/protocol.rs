@@ -99,6 +99,16 @@ pub enum Command {
         /// The limit.
         limit_ms: u64,
     },
+    /// Each side of a partition applies its own write to the application state of all its nodes.
+    WriteState {
+        /// The number of the first node on the second side.
+        boundary: usize,
+    },
+    /// Complete when the application state of every node has both writes.
+    AwaitState {
+        /// The limit.
+        limit_ms: u64,
+    },
 }
 
 impl Command {

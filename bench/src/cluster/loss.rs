@@ -4,7 +4,6 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Stdio};
-use std::time::Duration;
 
 /// Starts the program given as arguments, in a network whose loopback device is up.
 const IN_OWN_NETWORK: &str = r#"ip link set lo up && exec "$0" "$@""#;
@@ -30,24 +29,30 @@ pub fn lose_packets(process: u32, percent: u8) -> Result<(), String> {
     load_rules(process, &rules)
 }
 
-/// Drops the datagrams between two groups of ports in the network of a process, for this time.
+/// Drops the datagrams between two groups of ports in the network of a process, until [`heal`].
 ///
-/// The source port of a TCP connection does not show its node, so no new connection succeeds,
-/// within a side either.
+/// The source port of a TCP connection does not show its node, so all TCP packets are dropped,
+/// even within a side. Blocking only new connections would let pooled ones cross the partition.
 ///
 /// # Errors
 /// Fails like [`lose_packets`].
-pub fn partition(process: u32, sides: [&[u16]; 2], length: Duration) -> Result<(), String> {
+pub fn partition(process: u32, sides: [&[u16]; 2]) -> Result<(), String> {
     let [one, other] =
         sides.map(|ports| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
     let rules = format!(
         "table inet partition {{\nchain incoming {{\ntype filter hook input priority 0\n\
          udp sport {{ {one} }} udp dport {{ {other} }} drop\n\
          udp sport {{ {other} }} udp dport {{ {one} }} drop\n\
-         tcp flags syn drop\n}}\n}}\n"
+         meta l4proto tcp drop\n}}\n}}\n"
     );
-    load_rules(process, &rules)?;
-    std::thread::sleep(length);
+    load_rules(process, &rules)
+}
+
+/// Ends the [`partition`].
+///
+/// # Errors
+/// Fails like [`lose_packets`].
+pub fn heal(process: u32) -> Result<(), String> {
     load_rules(process, "delete table inet partition\n")
 }
 

@@ -4,7 +4,7 @@
 //! - In the first minute after a join, idle nodes send more than later.
 //! - The broadcast cannot be compressed. For Go and al8n, the program forwards it, as their users
 //!   do.
-//! - The rules of the partition block all new TCP connections, so `tcp` takes no part in it.
+//! - The rules of the partition block all TCP traffic, so `tcp` takes no part in it.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use serde::Serialize;
 
+use super::loss;
 use super::programs::Library;
 use super::worker::{Usage, Worker};
 
@@ -22,6 +23,8 @@ use super::worker::{Usage, Worker};
 pub(crate) const HANG_PATIENCE: Duration = Duration::from_secs(120);
 /// The length of the partition. Suspicions from its start expire shortly before its end.
 const PARTITION: Duration = Duration::from_secs(15);
+/// The length of the partition during which both sides write application state.
+const STATE_PARTITION: Duration = Duration::from_secs(10);
 /// After the partition, views count as agreed if no node dies for this time.
 const QUIET_MS: u64 = 10_000;
 
@@ -284,13 +287,35 @@ impl Scenario {
         worker.ask(&command, Duration::from_secs(self.limit_s) + HANG_PATIENCE)
     }
 
-    fn partition(&self, worker: &mut Worker, nodes: usize) -> Result<Answer, String> {
+    /// Cuts a third of the nodes off. Returns the number of the first of them.
+    fn split(&self, worker: &mut Worker, nodes: usize) -> Result<usize, String> {
         let boundary = nodes * 2 / 3;
         let ports = self.ask(worker, Command::Split { boundary })?.ports;
         let sides =
             ports.split_at_checked(boundary).ok_or("the program has not named its ports")?;
-        worker.partition(sides.into(), PARTITION)?;
+        loss::partition(worker.process(), sides.into())?;
+        Ok(boundary)
+    }
+
+    fn partition(&self, worker: &mut Worker, nodes: usize) -> Result<Answer, String> {
+        self.split(worker, nodes)?;
+        std::thread::sleep(PARTITION);
+        loss::heal(worker.process())?;
         self.ask(worker, Command::Heal { quiet_ms: QUIET_MS, limit_ms: self.limit_s * 1000 })
+    }
+
+    /// Lets both sides of a partition write, and measures the time from its end until every node
+    /// has both writes.
+    pub(crate) fn state_repair(&self, worker: &mut Worker, nodes: usize) -> Result<Step, String> {
+        let boundary = self.split(worker, nodes)?;
+        self.ask(worker, Command::WriteState { boundary })?;
+        std::thread::sleep(STATE_PARTITION);
+        if self.ask(worker, Command::AwaitState { limit_ms: 0 })?.missing < nodes {
+            return Err("a write crossed the partition".into());
+        }
+
+        loss::heal(worker.process())?;
+        Ok(step(&self.ask(worker, Command::AwaitState { limit_ms: self.limit_s * 1000 })?))
     }
 
     /// Measures idle nodes for `idle_s`. `empty` is the usage of the process before it had nodes.

@@ -109,14 +109,6 @@ impl Worker {
         loss::lose_packets(self.child.id(), percent)
     }
 
-    /// Cuts the nodes with these ports off from each other for this time.
-    ///
-    /// # Errors
-    /// Fails like [`lose_packets`](Self::lose_packets).
-    pub fn partition(&self, sides: [&[u16]; 2], length: Duration) -> Result<(), String> {
-        loss::partition(self.child.id(), sides, length)
-    }
-
     /// Returns the id of the process.
     pub fn process(&self) -> u32 {
         self.child.id()

@@ -82,6 +82,7 @@ figures! {
 
     Heal: Seconds, Less, "member lists agree afterwards";
     Victims: Count, Less, "nodes that their own side declared dead";
+    StateRepair: Seconds, Less, "application state agrees after a 10 s partition";
 
     Failures: Count, Less, "failed joins and leave messages";
     FalseDeaths: Count, Less, "false declarations of a death";

@@ -28,7 +28,7 @@ pub enum Slice {
     Join,
     /// Up to 10,000 simulated members. Needs 9 GiB of memory
     Simulation,
-    /// A partition of 50 nodes
+    /// Member lists and application state after a partition of 50 nodes
     Partition,
     /// Member state among 20 members
     SmallState,

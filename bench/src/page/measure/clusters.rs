@@ -23,6 +23,10 @@ use crate::page::settings::{RUNS, Settings};
 
 type Values = Vec<(Figure, Option<f64>)>;
 
+/// Go repairs application state only by its periodic push/pull, which runs every 60 s with 50 nodes
+/// and needs several rounds.
+const STATE_REPAIR_LIMIT_S: u64 = 420;
+
 /// A library and the program that runs its nodes.
 struct Contender {
     library: Library,
@@ -152,34 +156,66 @@ pub(super) fn joins(results: &mut Results) -> Result<(), String> {
 
 /// Runs all clusters at the same time, since they mostly wait.
 pub(super) fn partition(results: &mut Results) -> Result<(), String> {
-    let nodes = results.settings.partition_nodes;
-    let contenders = Contender::prepare(&[Net, Go], nodes, results)?;
-    let scenario = &scenario(&results.settings, &[Part::Partition]);
+    let settings = &results.settings.clone();
+    let contenders = Contender::prepare(&[Net, Go], settings.partition_nodes, results)?;
     let runs = scope(|scope| {
         let mut threads = Vec::new();
-        for seed in 1..=RUNS {
-            for contender in &contenders {
-                let run = move || Ok((contender.library, contender.run(scenario, nodes, seed)?));
-                threads.push(scope.spawn(run));
-                // No two clusters join or heal at the same moment.
-                sleep(Duration::from_secs(2));
+        for measure in [state_repair, membership_repair] {
+            for seed in 1..=RUNS {
+                for contender @ Contender { library, .. } in &contenders {
+                    threads.push(scope.spawn(move || match measure(contender, settings, seed) {
+                        Ok(values) => Ok((*library, values)),
+                        Err(error) => Err(format!("{library}: {error}")),
+                    }));
+                    // No two clusters join or heal at the same moment.
+                    sleep(Duration::from_secs(2));
+                }
             }
         }
         join_all(threads)
     })?;
-    for (library, run) in runs {
-        // A heal that reaches the limit is no error, so an error means that the partition was not
-        // measured.
-        if let Some(error) = run.error {
-            return Err(format!("{library}: {error}"));
-        }
-        let values = [
-            (Figure::Heal, took(run.partition)),
-            (Figure::Victims, run.victims.map(|victims| victims as f64)),
-        ];
-        results.add(library.into(), Some(nodes), values);
+    for (library, values) in runs {
+        results.add(library.into(), Some(settings.partition_nodes), values);
     }
     Ok(())
+}
+
+fn membership_repair(
+    contender: &Contender,
+    settings: &Settings,
+    seed: u64,
+) -> Result<Values, String> {
+    let scenario = scenario(settings, &[Part::Partition]);
+    let run = contender.run(&scenario, settings.partition_nodes, seed)?;
+    // A heal that reaches the limit is no error, so an error means that the partition was not
+    // measured.
+    if let Some(error) = run.error {
+        return Err(error);
+    }
+    Ok(vec![
+        (Figure::Heal, took(run.partition)),
+        (Figure::Victims, run.victims.map(|victims| victims as f64)),
+    ])
+}
+
+fn state_repair(contender: &Contender, settings: &Settings, seed: u64) -> Result<Values, String> {
+    let mut program = contender.program.clone();
+    if contender.library == Net {
+        // A delegate costs memory and CPU time, so the other clusters run without one.
+        program.args.push("--shares-state".into());
+    }
+    let mut worker = Worker::start(&program)?;
+    let nodes = settings.partition_nodes;
+    let join = scenario(settings, &[]);
+    if let Some(error) = join.run(&mut worker, nodes, false, seed, |_| {}).error {
+        return Err(error);
+    }
+    sleep(Duration::from_secs(settings.settle_s));
+
+    let scenario = Scenario { limit_s: STATE_REPAIR_LIMIT_S, ..join };
+    let repair = scenario.state_repair(&mut worker, nodes)?;
+    log(&format!("{:<8} state repair {repair:.3?}", contender.library));
+    Ok(vec![(Figure::StateRepair, repair.took_s)])
 }
 
 /// Lets the libraries join one after the other, and then idle at the same time.
