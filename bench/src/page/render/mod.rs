@@ -1,6 +1,5 @@
 //! Turns the results of all slices into the page, its plot, and the table of the README.
 
-mod leads;
 mod table;
 mod template;
 #[cfg(test)]

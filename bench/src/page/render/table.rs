@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use memberlist_bench_fleet::table::{Spread, Table, grouped, number, scale};
+use memberlist_bench_fleet::table::{Spread, Table, grouped, number, quantity, scale};
 
-use crate::page::figure::{Column, Figure};
+use crate::page::figure::{Better, Column, Figure};
 use crate::page::results::{Results, Series, Slice};
 
 /// A cell shows its range if a run differs from the median by more than this share.
@@ -12,7 +12,7 @@ const NOTABLE_DEVIATION: f64 = 0.25;
 
 /// One figure at one size of the cluster.
 pub(super) struct Row {
-    pub(super) figure: Figure,
+    figure: Figure,
     pub(super) nodes: Option<usize>,
     pub(super) cells: BTreeMap<Column, Spread>,
 }
@@ -40,17 +40,12 @@ impl Row {
         scale(self.figure.unit(), (lowest * highest).sqrt())
     }
 
-    /// Returns the title without its unit.
-    pub(super) fn name(&self, shows_size: bool) -> String {
+    fn title(&self, shows_size: bool) -> String {
         let title = self.figure.title();
-        match self.nodes {
+        let title = match self.nodes {
             Some(nodes) if shows_size => format!("{title}, {} nodes", grouped(nodes)),
             _ => title.to_owned(),
-        }
-    }
-
-    fn title(&self, shows_size: bool) -> String {
-        let title = self.name(shows_size);
+        };
         match self.scale().1.trim_start() {
             "" => title,
             "/s" => format!("{title} (1/s)"),
@@ -64,11 +59,30 @@ impl Row {
         };
         let (divisor, _) = self.scale();
         let shown = |value: f64| number(self.figure.unit(), value / divisor);
+        let mut text = shown(median);
+        let is_beaten = |own: &Column| own.is_ours() && self.is_ahead(column, *own);
+        if column.is_peer() && self.cells.keys().any(is_beaten) {
+            text = format!("**{text}**");
+        }
+
         let deviation = f64::max(median - least, most - median);
         if deviation > median * NOTABLE_DEVIATION {
-            format!("{} ({}–{})", shown(median), shown(least), shown(most))
-        } else {
-            shown(median)
+            text = format!("{text} ({}–{})", shown(least), shown(most));
+        }
+        text
+    }
+
+    /// Returns whether the first column has the better median, in the digits that the page shows.
+    fn is_ahead(&self, first: Column, second: Column) -> bool {
+        let [first, second] = [first, second].map(|column| self.cells[&column].median);
+        let unit = self.figure.unit();
+        if quantity(unit, first) == quantity(unit, second) {
+            return false;
+        }
+        match self.figure.better() {
+            Better::Less => first < second,
+            Better::More => first > second,
+            Better::Neither => false,
         }
     }
 }
@@ -82,7 +96,7 @@ pub(super) fn is_overloaded(joins: &Results, column: Column, nodes: Option<usize
 }
 
 /// Returns the rows of these figures, without those that were zero in every run.
-pub(super) fn shown_rows(slice: Slice, results: &Results, figures: &[Figure]) -> Vec<Row> {
+fn shown_rows(slice: Slice, results: &Results, figures: &[Figure]) -> Vec<Row> {
     let mut rows: Vec<_> = figures.iter().flat_map(|figure| Row::all(results, *figure)).collect();
     rows.retain(|row| !row.is_zero());
     if slice == Slice::Join {
@@ -92,15 +106,10 @@ pub(super) fn shown_rows(slice: Slice, results: &Results, figures: &[Figure]) ->
     rows
 }
 
-/// Returns whether the rows differ in the size of their cluster.
-pub(super) fn has_sizes(rows: &[Row]) -> bool {
-    rows.iter().any(|row| row.nodes != rows[0].nodes)
-}
-
 /// Returns the table of these figures.
 pub(super) fn table(slice: Slice, results: &Results, figures: &[Figure]) -> Table {
     let rows = shown_rows(slice, results, figures);
-    let has_sizes = has_sizes(&rows);
+    let has_sizes = rows.iter().any(|row| row.nodes != rows[0].nodes);
     let columns: BTreeSet<_> = rows.iter().flat_map(|row| row.cells.keys().copied()).collect();
 
     let mut table = Table::new(columns.iter().map(|column| column.name()));

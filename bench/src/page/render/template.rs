@@ -3,7 +3,6 @@
 //! | placeholder | becomes |
 //! |---|---|
 //! | `{table SLICE FIGURE…}` | a table with these rows |
-//! | `{leads}` | the rows of all tables in which another library is ahead |
 //! | `{median SLICE FIGURE COLUMN}` | one median |
 //! | `{less SLICE FIGURE A B}` | the medians of two columns; the sentence around it claims that A is less than B |
 //! | `{check SLICE FIGURE A B}` | no text; the claim is checked as for `less` |
@@ -16,8 +15,7 @@ use clap::ValueEnum;
 use memberlist_bench_fleet::table::quantity;
 use serde::de::DeserializeOwned;
 
-use super::leads::{Section, leads};
-use super::table::{shown_rows, table};
+use super::table::table;
 use super::words::list;
 use crate::cluster::network::{LOSS_PERCENT, MEGABITS_PER_S, ROUND_TRIP_MS};
 use crate::cluster::report::Machine;
@@ -39,7 +37,7 @@ pub(super) fn fill(template: &str, all: &AllResults) -> Filled {
     while let Some((before, after)) = rest.split_once('{') {
         let (placeholder, after) = after.split_once('}').unwrap_or((after, ""));
         filled.text.push_str(before);
-        match expand(placeholder, template, all) {
+        match expand(placeholder, all) {
             Ok(text) => filled.text.push_str(&text),
             Err(error) => {
                 filled.text.push_str(&format!("{{{placeholder}}}"));
@@ -52,14 +50,14 @@ pub(super) fn fill(template: &str, all: &AllResults) -> Filled {
     filled
 }
 
-fn expand(placeholder: &str, template: &str, all: &AllResults) -> Result<String, String> {
+fn expand(placeholder: &str, all: &AllResults) -> Result<String, String> {
     let words: Vec<_> = placeholder.split_whitespace().collect();
     match words[..] {
         ["table", slice, ref figures @ ..] => {
-            let (slice, figures) = parse_table(slice, figures)?;
+            let slice = Slice::from_str(slice, false)?;
+            let figures = figures.iter().copied().map(variant).collect::<Result<Vec<_>, _>>()?;
             Ok(table(slice, &all[&slice], &figures).to_string())
         }
-        ["leads"] => Ok(leads(&sections(template, all)?)),
         ["median", slice, figure, column] => Ok(median(all, slice, figure, column)?.1),
         ["less", slice, figure, lower, higher] => {
             let (lower, lower_text) = median(all, slice, figure, lower)?;
@@ -70,7 +68,7 @@ fn expand(placeholder: &str, template: &str, all: &AllResults) -> Result<String,
             Ok(format!("{lower_text} against {higher_text}"))
         }
         ["check", slice, figure, lower, higher] => {
-            expand(&format!("less {slice} {figure} {lower} {higher}"), template, all)?;
+            expand(&format!("less {slice} {figure} {lower} {higher}"), all)?;
             Ok(String::new())
         }
         ["setting", slice, field] => {
@@ -88,28 +86,6 @@ fn expand(placeholder: &str, template: &str, all: &AllResults) -> Result<String,
         }
         _ => Err("unknown placeholder".into()),
     }
-}
-
-/// Parses the arguments of the placeholder `table`.
-fn parse_table(slice: &str, figures: &[&str]) -> Result<(Slice, Vec<Figure>), String> {
-    let figures: Result<_, _> = figures.iter().copied().map(variant).collect();
-    Ok((Slice::from_str(slice, false)?, figures?))
-}
-
-/// Returns the tables of a template, each with the last heading before it.
-fn sections<'a>(template: &'a str, all: &AllResults) -> Result<Vec<Section<'a>>, String> {
-    let mut sections = Vec::new();
-    let mut heading = "";
-    for line in template.lines() {
-        let words: Vec<_> = line.trim_end_matches('}').split_whitespace().collect();
-        if line.starts_with('#') {
-            heading = line.trim_start_matches(['#', ' ']);
-        } else if let ["{table", slice, ref figures @ ..] = words[..] {
-            let (slice, figures) = parse_table(slice, figures)?;
-            sections.push(Section { heading, rows: shown_rows(slice, &all[&slice], &figures) });
-        }
-    }
-    Ok(sections)
 }
 
 /// Parses the name of a figure or a column.

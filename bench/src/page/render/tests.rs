@@ -63,7 +63,7 @@ fn a_join_with_false_deaths_has_no_figure() {
 }
 
 #[test]
-fn each_row_in_which_a_peer_is_ahead_is_named() {
+fn a_peer_is_bold_where_it_beats_any_of_our_columns() {
     let mut all = made_up();
     let rows = [
         (Figure::SteadyTraffic, [267.0, 444.0, 239.0]),
@@ -78,16 +78,14 @@ fn each_row_in_which_a_peer_is_ahead_is_named() {
         }
     }
 
-    let template =
-        "{leads}\n## LAN\n{table lan Join SteadyTraffic SteadyMemory OneSender Broadcast}";
-    let text = fill(template, &all).text;
     assert_eq!(
-        text.split_once("\n## LAN").unwrap().0,
-        "| table | row | best other library | ahead of |\n\
-         |---|---|---|---|\n\
-         | LAN | idle traffic per node | Go memberlist | all |\n\
-         | LAN | idle memory per node | Go memberlist | QUIC |\n\
-         | LAN | messages from one sender | Go memberlist | QUIC |"
+        fill("{table lan SteadyTraffic SteadyMemory OneSender Broadcast}", &all).text,
+        "| | UDP and TCP | QUIC | Go memberlist |\n\
+         |---|--:|--:|--:|\n\
+         | idle traffic per node (B/s) | 267 | 444 | **239** |\n\
+         | idle memory per node (B) | 173 | 521 | **383** |\n\
+         | messages from one sender (1/s) | 900 | 500 | **600** |\n\
+         | broadcast to all (s) | 1.00 | 1.00 | 1.00 |"
     );
 }
 
@@ -99,9 +97,8 @@ fn the_bare_socket_does_not_count_as_another_library() {
         calls.add(column, None, [(Figure::Message4MiB, Some(median))]);
     }
 
-    let text = fill("{leads}\n## Calls\n{table calls Message4MiB}", &all).text;
-    let lead = "| Calls | message of 4 MiB | Go memberlist | UDP and TCP with `aes-gcm` |";
-    assert!(text.contains(lead), "{text}");
+    let text = fill("{table calls Message4MiB}", &all).text;
+    assert!(text.ends_with("| 2.00 | 4.00 | **3.00** | 1.00 |"), "{text}");
 }
 
 #[test]
