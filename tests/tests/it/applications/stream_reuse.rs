@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use memberlist::memory::LinkConfig;
-use memberlist::{Builder, Config, Encryption, StateBatch};
+use memberlist::{Builder, Config, Encryption, RequestError, StateBatch};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::keyring;
 use memberlist_tests::transport::{Hooks, Tape, Traffic};
@@ -173,6 +173,14 @@ async fn a_multiplexed_pull_completes_on_a_very_slow_link() {
     trio.nodes[0].update_state((0..2).fold(StateBatch::new(), set)).await.unwrap();
     sleep(60 * SECOND).await;
     assert!(trio.nodes.iter().all(|node| node.member_state("n0").contains_key("k1")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_link_takes_a_large_request_one_piece_at_a_time() {
+    let trio = Trio::start(Over::Memory, SECOND / 100, |_| ()).await;
+    trio.cluster.network().set_bandwidth(addr(1), Some(100_000));
+    let result = trio.nodes[1].request("n0", noise(1, 250_000), SECOND / 2).await;
+    assert!(matches!(result, Err(RequestError::NotDelivered(_))), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]
