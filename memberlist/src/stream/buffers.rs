@@ -92,15 +92,16 @@ mod tests {
             buffers.recycle(payload);
             buffers.for_payload(size).capacity()
         };
+        let rest_of = |mut payload: Bytes| payload.split_off(600);
         let payload = || Bytes::from(vec![7; 1000]);
-        assert_eq!(reused_capacity(payload().split_off(600), 900), 1000);
+        assert_eq!(reused_capacity(rest_of(payload()), 900), 1000);
         assert_eq!(reused_capacity(payload(), 500), 500);
 
         let shared = payload();
         assert_eq!(reused_capacity(shared.clone(), 900), 900);
         assert_eq!(shared, payload());
 
-        buffers.recycle(Bytes::from(vec![0; MAX_RECYCLED_BYTES + 1]).split_off(1));
+        buffers.recycle(rest_of(vec![0; MAX_RECYCLED_BYTES + 1].into()));
         assert_eq!(lock(&buffers.sent_payload).capacity(), 0);
     }
 }

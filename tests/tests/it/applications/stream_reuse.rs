@@ -117,9 +117,10 @@ async fn frequent_changes_of_member_state_share_a_stream_also_after_a_partition(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rare_change_of_member_state_leaves_no_stream_open() {
+async fn rare_changes_of_member_state_keep_no_stream_open() {
     let trio = Trio::start(Over::Memory, SECOND / 1000, |_| ()).await;
-    trio.change_state(4, 4000, 15 * SECOND).await;
+    trio.change_state(8, 4000, SECOND).await;
+    trio.change_state(6, 4000, 15 * SECOND).await;
     trio.take_written();
     sleep(30 * SECOND).await;
     assert_eq!(trio.take_written(), 0);
