@@ -57,7 +57,9 @@ impl View {
             return Arc::clone(cached);
         }
 
-        let (members, states, key) = (self.list(), Arc::clone(&self.states), flag.to_owned());
+        let members = self.list();
+        let states = Arc::clone(&self.states);
+        let key = flag.to_owned();
         let compute = move || Candidates::new(&members, &states, &key);
         let candidates: LazyCandidates = Arc::new(LazyLock::new(Box::new(compute)));
         self.candidates.truncate(MAX_CACHED_FLAGS - 1);
@@ -183,7 +185,8 @@ pub(crate) mod tests {
     fn state_with(key: &str) -> MemberState {
         let Member { node, .. } = member("a");
         let now = Instant::now();
-        let (id, meta) = (node.id.clone(), Bytes::new());
+        let id = node.id.clone();
+        let meta = Bytes::new();
         let mut machine =
             Membership::new(Config::lan(), id, node.addr, meta, 1, now, Box::new(())).unwrap();
         machine.update_state(&StateBatch::new().set(key, ""), now).unwrap();

@@ -51,8 +51,7 @@ pub(super) async fn ask(
     peer: &Peer,
     body: Bytes,
 ) -> Result<Bytes, ExchangeError> {
-    let Some(member) = member_to_call(shared, streams, peer).filter(|_| body.len() <= PIECE_BYTES)
-    else {
+    let Some(member) = member_to_call(shared, streams, peer, &body) else {
         return ask_on_own_stream(&**transport, shared, peer, body).await;
     };
 
@@ -77,11 +76,17 @@ pub(super) async fn ask(
 }
 
 /// Returns the member if its pull should be multiplexed.
-fn member_to_call(shared: &Shared, streams: &CallStreams, peer: &Peer) -> Option<Arc<Node>> {
+fn member_to_call(
+    shared: &Shared,
+    streams: &CallStreams,
+    peer: &Peer,
+    body: &[u8],
+) -> Option<Arc<Node>> {
     let recent = shared.recent_pulls.count(peer)?;
     let member = shared.hub.member(peer.name.as_ref()?)?.node;
     let pays_off = recent > 0 || streams.is_answering(&member);
-    (pays_off && member.supports(Capability::MultiplexesPulls)).then_some(member)
+    let is_possible = body.len() <= PIECE_BYTES && member.supports(Capability::MultiplexesPulls);
+    (pays_off && is_possible).then_some(member)
 }
 
 async fn ask_on_own_stream(

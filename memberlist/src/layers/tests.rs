@@ -122,7 +122,9 @@ fn through_stream(
     let dialect = from.format.for_unknown_peers();
     let mut writer = StreamWriter::of_dialler(Arc::clone(from), None);
     let mut message = MessageFrames::user(dialect, payload.to_vec().into());
-    let (mut number, mut began, mut bytes) = (FrameNumber::default(), false, Vec::new());
+    let mut number = FrameNumber::default();
+    let mut began = false;
+    let mut bytes = Vec::new();
     while writer.wrap(&mut bytes, |out| {
         if !std::mem::replace(&mut began, true) {
             preamble(dialect, out);

@@ -217,7 +217,7 @@ async fn a_repair_continues_through_members_that_have_just_received_the_state() 
         for set in regions.sets.iter().step_by(REGIONS).chain([&regions.sets[1]]) {
             set.entries.lock().unwrap().insert(1);
         }
-        // These push/pulls stand in for periodic exchanges that are ahead of the repair.
+        // These push/pulls simulate periodic exchanges that are ahead of the repair.
         for number in (2..18).filter(|number| number % REGIONS != 0 && *number != last) {
             regions.nodes[number].join(addr(1)).await.unwrap();
         }

@@ -117,6 +117,17 @@ async fn frequent_changes_of_member_state_share_a_stream_also_after_a_partition(
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_state_spreads_when_a_round_trip_exceeds_the_probe_timeout() {
+    for over in [Over::Memory, Over::Quic] {
+        let trio = Trio::start(over, SECOND / 100, |_| ()).await;
+        trio.change_state(4, 4000, SECOND).await;
+        let far = LinkConfig { delay: SECOND, ..LinkConfig::default() };
+        trio.cluster.network().set_default_link(far);
+        trio.change_state(4, 4000, SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn rare_changes_of_member_state_keep_no_stream_open() {
     let trio = Trio::start(Over::Memory, SECOND / 1000, |_| ()).await;
     trio.change_state(8, 4000, SECOND).await;
