@@ -7,8 +7,8 @@
 use std::borrow::Cow;
 
 use super::msgpack::{
-    Container, ReadError, Reader, write_boolean, write_map, write_nil, write_raw, write_signed,
-    write_unsigned,
+    Container, ReadError, Reader, write_boolean, write_i64, write_map_len, write_nil, write_raw,
+    write_u64,
 };
 
 /// A Go string, which can have any bytes.
@@ -42,7 +42,7 @@ macro_rules! unsigned_field {
                 from.unsigned()
             }
             fn write(&self, out: &mut Vec<u8>) {
-                write_unsigned(u32::from(*self), out);
+                write_u64(u64::from(*self), out);
             }
             fn is_zero(&self) -> bool {
                 *self == 0
@@ -59,7 +59,7 @@ impl<'a> Field<'a> for i64 {
     }
     fn write(&self, out: &mut Vec<u8>) {
         // Saturate, since every reader rejects lengths and counts this large anyway.
-        write_signed(u32::try_from(*self).unwrap_or(u32::MAX), out);
+        write_i64(u32::try_from(*self).unwrap_or(u32::MAX).into(), out);
     }
     fn is_zero(&self) -> bool {
         *self == 0
@@ -178,7 +178,7 @@ macro_rules! body {
         fn write(&self, out: &mut Vec<u8>) {
             let at = out.len();
             let mut fields = 0;
-            write_map(0, out);
+            write_map_len(0, out);
             $( if !body!(@is_omitted self.$field $($omit)?) {
                 fields += 1;
                 write_raw($key.as_bytes(), out);

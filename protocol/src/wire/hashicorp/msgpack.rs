@@ -13,7 +13,7 @@
 
 use std::borrow::Cow;
 
-use rmp::Marker;
+use rmp::{Marker, encode};
 
 /// A safety limit on the values in one object, including nested ones.
 ///
@@ -359,45 +359,40 @@ impl<'a> Reader<'a> {
     }
 }
 
+const INFALLIBLE: &str = "writing to a `Vec` can't fail";
+
 #[inline]
 fn write_marked(marker: Marker, bytes: &[u8], out: &mut Vec<u8>) {
     out.push(marker.to_u8());
     out.extend_from_slice(bytes);
 }
 
+/// Anything over 4 GiB has already been rejected.
+fn len_u32(len: usize) -> u32 {
+    u32::try_from(len).unwrap_or(u32::MAX)
+}
+
 /// Appends a map header.
 pub fn write_map_len(len: usize, out: &mut Vec<u8>) {
-    write_len(len, (Marker::FixMap(0), Marker::Map16, Marker::Map32), out);
+    encode::write_map_len(out, len_u32(len)).expect(INFALLIBLE);
 }
 
 /// Appends an array header.
 pub fn write_array_len(len: usize, out: &mut Vec<u8>) {
-    write_len(len, (Marker::FixArray(0), Marker::Array16, Marker::Array32), out);
+    encode::write_array_len(out, len_u32(len)).expect(INFALLIBLE);
 }
 
-fn write_len(len: usize, (short, medium, long): (Marker, Marker, Marker), out: &mut Vec<u8>) {
-    match (u8::try_from(len), u16::try_from(len)) {
-        (Ok(len @ 0..=15), _) => out.push(short.to_u8() | len),
-        (_, Ok(len)) => write_marked(medium, &len.to_be_bytes(), out),
-        _ => write_marked(long, &u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes(), out),
-    }
-}
-
-/// Appends a `u64` in its shortest encoding.
+/// Appends an unsigned integer in its shortest encoding.
 pub fn write_u64(value: u64, out: &mut Vec<u8>) {
-    match u32::try_from(value) {
-        Ok(value) => write_unsigned(value, out),
-        Err(_) => write_marked(Marker::U64, &value.to_be_bytes(), out),
-    }
+    encode::write_uint(out, value).expect(INFALLIBLE);
 }
 
-/// Appends a signed integer as Go's codec does.
+/// Appends a signed integer. Unlike `rmp`, Go's codec never gives it an unsigned marker.
 pub fn write_i64(value: i64, out: &mut Vec<u8>) {
-    match (i8::try_from(value), u32::try_from(value), i16::try_from(value), i32::try_from(value)) {
-        (Ok(n @ -32..=-1), ..) => out.push(n as u8),
-        (Ok(n @ ..=-33), ..) => out.extend_from_slice(&[Marker::I8.to_u8(), n as u8]),
-        (_, Ok(n), ..) => write_signed(n, out),
-        (_, _, Ok(n), _) => write_marked(Marker::I16, &n.to_be_bytes(), out),
+    match (i8::try_from(value), i16::try_from(value), i32::try_from(value)) {
+        (Ok(n @ -32..), ..) => out.push(n as u8),
+        (Ok(n), ..) => write_marked(Marker::I8, &n.to_be_bytes(), out),
+        (_, Ok(n), _) => write_marked(Marker::I16, &n.to_be_bytes(), out),
         (.., Ok(n)) => write_marked(Marker::I32, &n.to_be_bytes(), out),
         _ => write_marked(Marker::I64, &value.to_be_bytes(), out),
     }
@@ -406,11 +401,6 @@ pub fn write_i64(value: i64, out: &mut Vec<u8>) {
 /// Appends a floating-point number.
 pub fn write_f64(value: f64, out: &mut Vec<u8>) {
     write_marked(Marker::F64, &value.to_be_bytes(), out);
-}
-
-/// Appends the header for a map with fewer than 16 fields.
-pub fn write_map(fields: u8, out: &mut Vec<u8>) {
-    out.push(Marker::FixMap(fields).to_u8());
 }
 
 /// Appends nil.
@@ -428,33 +418,32 @@ pub fn write_raw(bytes: &[u8], out: &mut Vec<u8>) {
     match (u8::try_from(bytes.len()), u16::try_from(bytes.len())) {
         (Ok(len @ 0..=31), _) => out.push(Marker::FixStr(len).to_u8()),
         (_, Ok(len)) => write_marked(Marker::Str16, &len.to_be_bytes(), out),
-        // Anything over 4 GiB has already been rejected.
-        _ => write_marked(
-            Marker::Str32,
-            &u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(),
-            out,
-        ),
+        _ => write_marked(Marker::Str32, &len_u32(bytes.len()).to_be_bytes(), out),
     }
     out.extend_from_slice(bytes);
 }
 
-/// Appends an unsigned integer in its shortest encoding.
-pub fn write_unsigned(value: u32, out: &mut Vec<u8>) {
-    match (u8::try_from(value), u16::try_from(value)) {
-        (Ok(n @ 0..=127), _) => out.push(n),
-        (Ok(n), _) => out.extend_from_slice(&[Marker::U8.to_u8(), n]),
-        (_, Ok(n)) => write_marked(Marker::U16, &n.to_be_bytes(), out),
-        _ => write_marked(Marker::U32, &value.to_be_bytes(), out),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Appends a non-negative value for a signed field, which Go's codec writes in one, three, five or
-/// nine bytes.
-pub fn write_signed(value: u32, out: &mut Vec<u8>) {
-    match (i8::try_from(value), i16::try_from(value), i32::try_from(value)) {
-        (Ok(n), ..) => out.push(n as u8),
-        (_, Ok(n), _) => write_marked(Marker::I16, &n.to_be_bytes(), out),
-        (.., Ok(n)) => write_marked(Marker::I32, &n.to_be_bytes(), out),
-        _ => write_marked(Marker::I64, &i64::from(value).to_be_bytes(), out),
+    #[test]
+    fn a_signed_integer_has_its_shortest_signed_encoding() {
+        let cases: [(i64, &[u8]); 9] = [
+            (127, &[0x7f]),
+            (128, &[0xd1, 0, 0x80]),
+            (1 << 15, &[0xd2, 0, 0, 0x80, 0]),
+            (1 << 31, &[0xd3, 0, 0, 0, 0, 0x80, 0, 0, 0]),
+            (-32, &[0xe0]),
+            (-33, &[0xd0, 0xdf]),
+            (-129, &[0xd1, 0xff, 0x7f]),
+            (-32_769, &[0xd2, 0xff, 0xff, 0x7f, 0xff]),
+            (i64::MIN, &[0xd3, 0x80, 0, 0, 0, 0, 0, 0, 0]),
+        ];
+        for (value, expected) in cases {
+            let mut out = Vec::new();
+            write_i64(value, &mut out);
+            assert_eq!(out, expected, "{value}");
+        }
     }
 }
