@@ -94,6 +94,14 @@ pub(crate) enum Link {
 }
 
 impl Link {
+    fn writer(&mut self) -> Pin<&mut dyn AsyncWrite> {
+        match self {
+            Self::Plain(tcp) => Pin::<&mut tokio::net::TcpStream>::new(tcp),
+            Self::Tls { stream: tls, .. } => Pin::<&mut TlsStream<_>>::new(tls),
+            Self::Supplied(stream) => stream.inner(),
+        }
+    }
+
     /// Waits for data without consuming it. Returns `false` on EOF.
     pub(crate) async fn has_data(&mut self) -> io::Result<bool> {
         let len = match self {
@@ -157,27 +165,15 @@ impl AsyncWrite for Link {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_write(cx, data),
-            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_write(cx, data),
-            Self::Supplied(stream) => stream.inner().poll_write(cx, data),
-        }
+        self.get_mut().writer().poll_write(cx, data)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
-            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_flush(cx),
-            Self::Supplied(stream) => stream.inner().poll_flush(cx),
-        }
+        self.get_mut().writer().poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_shutdown(cx),
-            Self::Supplied(stream) => stream.inner().poll_shutdown(cx),
-        }
+        self.get_mut().writer().poll_shutdown(cx)
     }
 }
 

@@ -148,6 +148,11 @@ pub enum StreamError {
 }
 
 impl StreamError {
+    /// Checks the end of a stream, given its reader's state.
+    pub(in crate::wire) fn at_end(failed: Option<Self>, is_idle: bool) -> Result<(), Self> {
+        if is_idle { Ok(()) } else { Err(failed.unwrap_or(Self::Truncated)) }
+    }
+
     /// Returns the reason under which the drop is counted.
     pub fn reason(&self) -> DropReason {
         match self {

@@ -197,11 +197,7 @@ impl MessageReader {
     }
 
     pub(crate) fn finish(&self) -> Result<(), StreamError> {
-        match self.failed {
-            Some(error) => Err(error),
-            None if self.is_idle() => Ok(()),
-            None => Err(StreamError::Truncated),
-        }
+        StreamError::at_end(self.failed, self.is_idle())
     }
 
     fn read_item(&mut self) -> Result<Option<StreamItem>, StreamError> {
