@@ -47,7 +47,7 @@ macro_rules! figures {
 
 figures! {
     Join: Seconds, Less, "mass join";
-    RingJoin: Seconds, Less, "mass join with `ring` instead of aws-lc-rs";
+    RingJoin: Seconds, Less, "mass join with `ring` for the handshakes";
     JoinCpu: Seconds, Less, "CPU time of the join";
     JoinMemory: Bytes, Less, "memory per node after the join";
     Broadcast: Seconds, Less, "broadcast to all";
