@@ -42,7 +42,8 @@ impl<T: Transport> Serf<T> {
     /// Starts a member on `transport`, and rejoins any members in its snapshot.
     ///
     /// # Errors
-    /// Fails if the config is invalid, or the snapshot can't be read or written.
+    /// Fails if the config is invalid, or the snapshot can't be read or written. A full disk only
+    /// logs a warning.
     pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
         let (serf, []) = Self::start_subscribed(transport, config).await?;
         Ok(serf)

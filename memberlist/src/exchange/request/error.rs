@@ -25,8 +25,8 @@ pub enum RequestError {
     /// request.
     #[error("the request was not delivered: {0}")]
     NotDelivered(ExchangeError),
-    /// The member is shutting down, isn't reading requests, or runs a release that doesn't support
-    /// them.
+    /// The member is shutting down, has no request queue, or is reached in Go's format, which
+    /// doesn't support requests.
     #[error(
         "the member has no handler for requests; it is shutting down, or was started without `Builder::requests`"
     )]
