@@ -73,7 +73,7 @@ fn a_missing_library_is_reported_and_the_others_are_measured() {
         assert!(is_before(&tables, tables.find('|').unwrap()), "{tables}");
         assert!(is_before(&lines, lines.find("seed").unwrap()), "{lines}");
     }
-    assert!(tables.contains("net: 0.1"), "{tables}");
+    assert!(tables.contains(concat!("net: ", env!("CARGO_PKG_VERSION"))), "{tables}");
 }
 
 #[test]
