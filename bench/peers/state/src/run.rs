@@ -65,9 +65,8 @@ impl fmt::Display for Part {
 /// The waiting times of a run.
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
 pub struct Timing {
-    /// Seconds between the join and the idle window. The streams that load the maps stay open for
-    /// a minute after the fill.
-    #[arg(long, default_value_t = 100)]
+    /// Seconds between the join and the idle window.
+    #[arg(long, default_value_t = 60)]
     pub settle_s: u64,
     /// Seconds of the idle window.
     #[arg(long, default_value_t = 30, value_parser = value_parser!(u64).range(1..))]
