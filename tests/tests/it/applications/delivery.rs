@@ -184,6 +184,19 @@ async fn an_impatient_call_does_not_reorder_a_burst() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bursts_complete_again_after_a_real_overload() {
+    let site = Site::lan();
+    let nodes = site.three_with_handler(10 * MS).await;
+    let bursts = (2..8).flat_map(|burst| vec![burst * 5 * SECOND; 70]).collect();
+    let (_, _, bursts) = tokio::join!(
+        ask_at(&nodes[2], randomly(1500, 5 * SECOND), SECOND),
+        ask_at(&nodes[1], evenly(3200, 40 * SECOND), SECOND),
+        ask_at(&nodes[1], bursts, SECOND),
+    );
+    assert_eq!(successes(&bursts[3 * 70..]), 3 * 70);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_requests_starves_no_other_caller() {
     for timeout in [SECOND, 900 * MS, 500 * MS] {
         for site in Site::both() {

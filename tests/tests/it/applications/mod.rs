@@ -16,6 +16,7 @@ mod receipts;
 mod recipes;
 mod reliable_messages;
 mod request_load;
+mod request_order;
 pub(crate) mod requests;
 mod runtimes;
 mod short_programs;
