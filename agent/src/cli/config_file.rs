@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use memberlist::protocol::config_serde::read_table;
+use clap::Arg;
+use memberlist::protocol::config_serde::{Table, read_table, without_keys};
 use memberlist::{Config, EncryptionTable, SettingsFile, TransportConfig};
 use serde::de::{
     Deserialize, DeserializeOwned, Deserializer, Error, MapAccess, SeqAccess, Visitor,
@@ -23,8 +24,8 @@ use serde::de::{
 use serde_json::{Map, Value, json};
 use toml_parser::lexer::TokenKind;
 
-use super::conflicts;
 use super::file_flags::FileFlags;
+use super::{conflicts, given};
 use crate::text_file;
 
 const MAX_TOML_DEPTH: usize = 32;
@@ -51,9 +52,8 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Reads a file, but none of the files that it names. `known` has the names that are allowed in
-    /// `agent`.
-    pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
+    /// Reads a file, but none of the files that it names. `known` has the agent's flags.
+    pub(crate) fn read(path: &Path, known: &[&Arg]) -> Result<Self, String> {
         let mut file = Self { path: path.to_owned(), ..Self::default() };
         let bytes = text_file::read_settings(path).map_err(|error| file.error(error))?;
         let text = text_file::decode(&bytes).map_err(|error| file.error(error))?;
@@ -66,8 +66,8 @@ impl ConfigFile {
     }
 
     /// Moves the tables that flags can change out of `settings`.
-    fn take_tables(&mut self, known: &[&str]) -> Result<(), String> {
-        let agent = self.settings.remove("agent").unwrap_or_default();
+    fn take_tables(&mut self, known: &[&Arg]) -> Result<(), String> {
+        let agent = self.settings.remove("agent").unwrap_or_else(|| json!({}));
         self.flags = flags(&agent, known)?;
         if let Some(table) = self.settings.remove("transport") {
             self.transport = Some(transport(table, &agent)?);
@@ -92,7 +92,10 @@ impl ConfigFile {
     /// file.
     pub(crate) fn config(&self, preset: Option<&str>) -> Result<Config, String> {
         let mut settings = self.settings.clone();
-        settings.remove("name");
+        // Flags can replace the name, so it's validated later. A wrong type must fail here.
+        if self.name().is_some() {
+            settings.remove("name");
+        }
         if let Some(preset) = preset {
             let protocol = settings.entry("protocol").or_insert_with(|| Map::new().into());
             if let Value::Object(protocol) = protocol {
@@ -235,18 +238,20 @@ impl<'de> Visitor<'de> for ReadUnique {
     }
 }
 
-/// Reads one value, so that errors start with its name.
+/// Reads an optional table, so that errors start with its name.
 fn read_entry<T: DeserializeOwned>(name: &str, value: Value) -> Result<Option<T>, String> {
-    let read: Result<BTreeMap<String, T>, _> = read_table("", json!({ name: value }));
-    Ok(read.map_err(|error| error.to_string())?.into_values().next())
+    let read: Result<BTreeMap<String, Option<Table<T>>>, _> =
+        read_table(json!({ name: value }), SettingsFile::misplaced);
+    let table = read.map_err(|error| error.to_string())?.into_values().flatten().next();
+    Ok(table.map(|table| table.0))
 }
 
 /// Reads the table `transport`. Its `tls` may lack files, which flags then add.
 fn transport(mut table: Value, agent: &Value) -> Result<TransportConfig, String> {
     let tls = table.as_object_mut().and_then(|table| table.remove("tls")).unwrap_or_default();
-    let mut config =
-        TransportConfig::deserialize(table).map_err(|error| format!("`transport`: {error}"))?;
-    config.tls = read_entry::<Option<_>>("transport.tls", tls)?.flatten();
+    let file = SettingsFile::deserialize(json!({ "transport": table }));
+    let mut config = file.map_err(|error| error.to_string())?.transport;
+    config.tls = read_entry("transport.tls", tls)?;
 
     // No flag switches these two off, but `agent` can.
     let is_off = |(flag, field): (&str, &str)| agent[flag] == false || agent[field] == false;
@@ -258,14 +263,8 @@ fn transport(mut table: Value, agent: &Value) -> Result<TransportConfig, String>
 }
 
 /// Converts the entries of `agent` to flags.
-fn flags(agent: &Value, known: &[&str]) -> Result<FileFlags, String> {
-    let Value::Object(entries) = agent else {
-        return if agent.is_null() {
-            Ok(FileFlags::default())
-        } else {
-            Err("`agent` is not a table".to_owned())
-        };
-    };
+fn flags(agent: &Value, known: &[&Arg]) -> Result<FileFlags, String> {
+    let entries = agent.as_object().ok_or("`agent` is not a table")?;
     let mut flags = FileFlags::default();
     for (name, value) in entries {
         if name == "name" {
@@ -273,18 +272,24 @@ fn flags(agent: &Value, known: &[&str]) -> Result<FileFlags, String> {
         }
         let renamed = FIELD_NAMES.iter().find(|(_, field)| field == name);
         let flag = renamed.map_or(name.as_str(), |(flag, _)| flag);
-        if !known.contains(&flag) {
-            return Err(format!("`agent.{name}`: unknown field; --help lists the flags"));
-        }
+        let entry = without_keys(&format!("`agent.{name}`"));
+        let is_named = |arg: &&&Arg| given::name_in_file(arg).is_some_and(|it| it == flag);
+        let Some(arg) = known.iter().find(is_named) else {
+            let misplaced = SettingsFile::misplaced(&format!("agent.{name}"));
+            let reason = misplaced.as_deref().unwrap_or("unknown field; --help lists the flags");
+            return Err(format!("{entry}: {reason}"));
+        };
 
         let flag = format!("--{}", flag.replace('_', "-"));
-        let entry = format!("`agent.{name}`");
         let values = match value {
             Value::Array(values) => values.as_slice(),
             value => std::slice::from_ref(value),
         };
         for value in values {
             match value {
+                Value::Bool(_) if arg.get_action().takes_values() => {
+                    return Err(format!("{entry} needs a value, not a boolean"));
+                }
                 Value::Bool(true) => flags.push(&entry, flag.clone()),
                 Value::Bool(false) => {}
                 Value::String(text) => flags.push(&entry, format!("{flag}={text}")),

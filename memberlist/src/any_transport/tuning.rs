@@ -42,10 +42,11 @@ macro_rules! tuning {
         #[serde(default, deny_unknown_fields, expecting = "a table of settings")]
         pub(crate) struct TransportTable {
             pub(super) kind: TransportKind,
+            #[serde(deserialize_with = "memberlist_protocol::config_serde::given")]
             pub(super) bind_addr: Option<super::file::BindAddr>,
             pub(super) advertise_addr: Option<super::file::AdvertiseAddr>,
             pub(super) shows_crashes: bool,
-            pub(super) tls: Option<super::TlsPaths>,
+            pub(super) tls: Option<memberlist_protocol::config_serde::Table<super::TlsPaths>>,
             $(
                 $(#[cfg($feature)])?
                 #[serde(deserialize_with = "super::file::read")]

@@ -131,7 +131,7 @@ fn a_setting_in_the_wrong_table_is_rejected() {
     let dir = TempDir::new("appended");
     for table in ["", "[transport.tls]", "[protocol]", "[metrics]", "[agent]"] {
         let error = complaints(&dir, &format!("{SETTINGS}{table}\nseeds = ['a']"));
-        assert!(error.contains("seeds`: unknown field"), "{table}: {error}");
+        assert!(error.contains("seeds`: unknown field; it belongs at the top"), "{table}: {error}");
     }
 }
 

@@ -135,6 +135,12 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
         ("[agent]\nhelp = true\n", "`agent.help`: unknown field"),
         ("[agent]\nname = \"b\"\n", "`agent.name` belongs at the top"),
         ("[agent]\nbind = { x = 1 }\n", "`agent.bind`"),
+        ("[agent]\nlabel = false\n", "`agent.label` needs a value"),
+        ("name = 101\n", "`name`: invalid type"),
+        ("protocol = [\"wan\"]\n", "`protocol`: invalid type"),
+        ("encryption = []\n", "`encryption`: invalid type"),
+        ("[transport]\ntls = [\"certs\"]\n", "`transport.tls`: invalid type"),
+        ("[transport]\ninsecure = true\n", "it belongs at the top of the file"),
         ("name = \n", "line 1"),
         (
             &format!("a={}1{}", format!("{{{}a=", "a.".repeat(70)).repeat(70), "}".repeat(70)),
@@ -230,7 +236,7 @@ fn the_transport_table_of_the_library_sets_the_flags() {
     fs::write(&file, format!("{settings}bind_names = false\n")).unwrap();
     assert!(!printed_twice(&file)[0].contains("bind_name"));
     let error = refusal(&file, "name = \"a\"\n[transport]\nport = 1\n");
-    assert!(error.contains("`transport`: `port`: unknown field"), "{error}");
+    assert!(error.contains("`transport.port`: unknown field"), "{error}");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(super) fn time<'de, D: Deserializer<'de>>(
 
 impl<'de> Deserialize<'de> for Encryption {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        read_table::<EncryptionTable, D>("", deserializer)?.load().map_err(Error::custom)
+        read_table::<EncryptionTable, D>(deserializer, |_| None)?.load().map_err(Error::custom)
     }
 }
 
@@ -109,6 +109,8 @@ mod tests {
                 "`encryption.grace_period` needs `rotate_every`",
             ),
             (r#"{"keys": ["KEY"], "KEY": true}"#, "(a key)"),
+            (r#"{"keys": "KEY"}, "seeds": ["KEY:x"]"#, "`seeds` has an invalid entry"),
+            (r#"{"keyring_file": "[\"KEY\"]"}"#, "`encryption.keyring_file`: expected the path"),
         ] {
             let error = read(encryption).unwrap_err();
             assert!(error.contains(says), "{encryption}: {error}");

@@ -25,8 +25,11 @@ pub struct EncryptionTable {
     pub join_keys: Vec<SecretKey>,
     #[serde(deserialize_with = "super::encryption::path")]
     pub join_key_file: Option<PathBuf>,
+    #[serde(deserialize_with = "super::given")]
     pub encrypt_outgoing: Option<bool>,
+    #[serde(deserialize_with = "super::given")]
     pub verify_incoming: Option<bool>,
+    #[serde(deserialize_with = "super::given")]
     pub accept_v0: Option<bool>,
     #[serde(deserialize_with = "super::encryption::time")]
     pub rotate_every: Option<Duration>,
@@ -59,7 +62,9 @@ impl EncryptionTable {
     /// Guesses whether the user pasted a key instead of a path. An ordinary path can be valid
     /// base64 too.
     pub fn is_pasted_key(path: &Path) -> bool {
-        let text = path.to_str().unwrap_or_default().trim();
+        // A keyring file's content is a JSON list of keys.
+        let quoted = path.to_str().unwrap_or_default().split('"').nth(1);
+        let text = quoted.or(path.to_str()).unwrap_or_default().trim();
         if SecretKey::from_base64(text).is_err() || path.exists() {
             return false;
         }
