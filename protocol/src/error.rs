@@ -209,6 +209,15 @@ pub enum ExchangeError {
         /// The cause, as far as this node can see it.
         message: String,
     },
+    /// An encrypted state was too large for Go's format, which sends it as one frame. That frame
+    /// has a size limit, and must arrive within `stream_timeout`.
+    #[error("the state exchange with {peer} failed: {message}")]
+    StateTooLarge {
+        /// The peer.
+        peer: Peer,
+        /// The limit that was exceeded, and what to do.
+        message: String,
+    },
 }
 
 impl ExchangeError {
@@ -226,7 +235,11 @@ impl ExchangeError {
             | Self::Denied { .. } => true,
             // Go's format has no busy message, so it arrives as a refusal.
             Self::Refused { message, .. } => !message.ends_with(BUSY_TEXT),
-            Self::Io { .. } | Self::Timeout { .. } | Self::Busy { .. } | Self::Cancelled => false,
+            Self::Io { .. }
+            | Self::Timeout { .. }
+            | Self::Busy { .. }
+            | Self::StateTooLarge { .. }
+            | Self::Cancelled => false,
         }
     }
 
@@ -242,6 +255,7 @@ impl ExchangeError {
             | Self::Incompatible { .. }
             | Self::MergeRefused { .. }
             | Self::Busy { .. }
+            | Self::StateTooLarge { .. }
             | Self::Denied { .. } => true,
             Self::Timeout { .. } | Self::Cancelled => false,
         }

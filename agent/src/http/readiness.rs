@@ -103,4 +103,5 @@ fn has_answered(error: &ExchangeError) -> bool {
     // In Go's format, a busy seed answers with `Refused`.
     error.is_rejection()
         || matches!(error, ExchangeError::Busy { .. } | ExchangeError::Refused { .. })
+        || matches!(error, ExchangeError::StateTooLarge { .. })
 }

@@ -82,6 +82,16 @@ pub enum LayerError {
     /// The data could not be encrypted.
     #[error("could not encrypt the data: {0}")]
     Unsealed(String),
+    /// Go's format encrypts a message as one frame, and this one exceeds the limit.
+    #[error(
+        "a message of {len} bytes is too large for Go's format with a key, whose limit is {limit}"
+    )]
+    TooLarge {
+        /// The encrypted length in bytes.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
     /// The data begins like that of another transport.
     #[error(
         "the data is that of another transport, or of TLS; all nodes of a cluster need the same transport, and \
@@ -110,7 +120,7 @@ impl LayerError {
             Self::PlaintextRefused => DropReason::PlaintextRefused,
             Self::Version(_) => DropReason::EncryptionVersion,
             Self::Malformed(_) | Self::OtherTransport => DropReason::Malformed,
-            Self::Unsealed(_) => DropReason::TooLargeToSend,
+            Self::Unsealed(_) | Self::TooLarge { .. } => DropReason::TooLargeToSend,
         }
     }
 }

@@ -81,7 +81,7 @@ impl ChannelError {
             | Self::GaveWay
             | Self::NoState
             | Self::Panicked
-            | Self::Layer(LayerError::Unsealed(_)) => {
+            | Self::Layer(LayerError::Unsealed(_) | LayerError::TooLarge { .. }) => {
                 ExchangeError::Io { peer, message: self.to_string(), refused: false }
             }
             Self::Stalled(timeout) | Self::NoMemory(timeout) => {
