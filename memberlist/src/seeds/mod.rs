@@ -7,6 +7,7 @@ pub mod address;
 mod detached;
 #[cfg(feature = "dns")]
 pub(crate) mod dns;
+mod in_flight;
 pub(crate) mod mistakes;
 pub(crate) mod resolve;
 mod system;

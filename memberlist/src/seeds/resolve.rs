@@ -19,6 +19,8 @@ const MAX_ADDRESSES: usize = 256;
 pub(crate) struct Resolver {
     #[cfg(feature = "dns")]
     dns: crate::seeds::dns::Lookup,
+    #[cfg(not(feature = "dns"))]
+    system: crate::seeds::system::System,
 }
 
 impl Resolver {
@@ -26,6 +28,8 @@ impl Resolver {
         Self {
             #[cfg(feature = "dns")]
             dns: crate::seeds::dns::Lookup::new(settings),
+            #[cfg(not(feature = "dns"))]
+            system: crate::seeds::system::System::default(),
         }
     }
 
@@ -77,7 +81,8 @@ impl Resolver {
 
     #[cfg(not(feature = "dns"))]
     async fn look_up(&self, group: &[Target]) -> Result<Vec<Weighted>, String> {
-        crate::seeds::system::addresses(group).await
+        // Only SRV records give a group several targets.
+        self.system.addresses(&group[0]).await
     }
 
     #[cfg(feature = "dns")]

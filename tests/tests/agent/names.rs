@@ -3,10 +3,11 @@
 //! Replacing these files for one process takes root and a mount namespace, so these tests only run
 //! with `-- --ignored`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::UdpSocket;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{OnceLock, mpsc};
 use std::thread;
 
 use hickory_proto::op::Message;
@@ -39,7 +40,7 @@ fn serve_names(ip: &str, record: fn(&str, RecordType) -> Option<RData>) {
 }
 
 /// Starts an agent that sees `hosts` and `resolv.conf` in `dir` as its files in `/etc`.
-fn start_with_files_in(dir: &TempDir) -> Agent {
+fn start_with_files_in(dir: &TempDir, flags: &[&str]) -> Agent {
     let namespace = Command::new("unshare").args(["--mount", "true"]).status();
     assert!(namespace.unwrap().success(), "mount namespaces need root");
     let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| dir.file(name));
@@ -50,6 +51,7 @@ fn start_with_files_in(dir: &TempDir) -> Agent {
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", mount, "sh", &hosts, &servers]).arg(program());
     command.args(["--name", "node", "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
+    command.args(flags);
     Agent::spawn("node", command)
 }
 
@@ -60,7 +62,7 @@ fn changed_hosts_and_name_servers_are_used_at_once() {
     let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| dir.file(name));
     let seed = Agent::start("seed", &["--preset", "local"]);
     let (_, port) = seed.addr.rsplit_once(':').unwrap();
-    let mut node = start_with_files_in(&dir);
+    let mut node = start_with_files_in(&dir, &[]);
 
     let join = |host: &str| format!("join {host}:{port}");
     let error = node.ask(&join("one.test"), "error");
@@ -93,7 +95,7 @@ fn short_names_follow_the_search_list_of_resolv_conf() {
     let seed = Agent::start("seed", &["--preset", "local"]);
     let (_, port) = seed.addr.rsplit_once(':').unwrap();
     PORT.set(port.parse().unwrap()).unwrap();
-    let mut node = start_with_files_in(&dir);
+    let mut node = start_with_files_in(&dir, &[]);
 
     let (host, dotted_host) = (&*format!("seeds:{port}"), &*format!("seeds.eu:{port}"));
     for (lines, seed) in [
@@ -118,4 +120,39 @@ fn the_system_resolves_host_names() {
     let _seed = hosts.start(0, "seed", &["--bind", "127.0.0.1:7946"]);
     let mut node = hosts.start(0, "node", &["--bind", "127.0.0.1:7947"]);
     node.ask("join 127.1", "joined");
+}
+
+#[test]
+#[ignore = "needs root, to create a mount namespace"]
+fn after_silence_the_system_is_asked_for_only_one_target() {
+    let socket = UdpSocket::bind("127.0.53.9:53").unwrap();
+    let (asked, asked_by_system) = mpsc::channel();
+    thread::spawn(move || {
+        let mut packet = [0; 4096];
+        while let Ok((len, from)) = socket.recv_from(&mut packet) {
+            let request = Message::from_vec(&packet[..len]).unwrap();
+            let query = request.queries[0].clone();
+            if query.query_type() == RecordType::SRV {
+                let mut answer = request.into_response();
+                for number in 0..5 {
+                    let target = Name::from_ascii(format!("n{number}.test.")).unwrap();
+                    let data = RData::SRV(SRV::new(0, 1, 7946, target));
+                    answer.add_answer(Record::from_rdata(query.name().clone(), 60, data));
+                }
+                socket.send_to(&answer.to_vec().unwrap(), from).unwrap();
+            } else if request.edns.is_none() {
+                // The node's own queries use EDNS.
+                asked.send(query.name().to_utf8()).unwrap();
+            }
+        }
+    });
+
+    let dir = TempDir::new("silence");
+    fs::write(dir.file("node.toml"), "dns.timeout = '1s'").unwrap();
+    let mut node = start_with_files_in(&dir, &["--config", &dir.file("node.toml")]);
+    fs::write(dir.file("resolv.conf"), "nameserver 127.0.53.9\noptions timeout:1 attempts:1\n")
+        .unwrap();
+    node.ask("join _gossip._udp.test.", "error");
+    let targets = BTreeSet::from_iter(asked_by_system.try_iter());
+    assert_eq!(targets.len(), 1, "{targets:?}");
 }

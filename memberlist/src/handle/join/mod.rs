@@ -7,7 +7,9 @@
 //! contacting the remaining addresses until several consecutive responses come from known members.
 
 mod bootstrap;
+mod checks;
 mod failure;
+mod progress;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt};
 use memberlist_protocol::{Member, NodeId, Peer};
 use memberlist_transport::lock;
 use tokio::sync::oneshot;
@@ -41,8 +43,39 @@ const MAX_SILENCE: Duration = Duration::from_millis(500);
 struct Seed {
     name: Option<NodeId>,
     host: String,
-    /// In priority order. Later groups are fallbacks.
+    /// At least one, in priority order. Later groups are fallbacks.
     groups: Vec<Vec<Target>>,
+}
+
+impl Seed {
+    /// Returns the position and addresses of the first group that resolves, starting at `start`.
+    ///
+    /// If that group fails, all later ones are looked up at once, because each could take as long.
+    async fn resolve_from(
+        &self,
+        start: usize,
+        resolver: &Resolver,
+    ) -> Result<(usize, Vec<SocketAddr>), SeedError> {
+        let message = match resolver.addresses(&self.groups[start]).await {
+            Ok(addrs) => return Ok((start, addrs)),
+            Err(message) => message,
+        };
+
+        let later = self.groups[start + 1..].iter().map(|group| resolver.addresses(group));
+        let mut later = later.collect::<FuturesOrdered<_>>().enumerate();
+        while let Some((skipped, result)) = later.next().await {
+            if let Ok(addrs) = result {
+                return Ok((start + 1 + skipped, addrs));
+            }
+        }
+
+        // If an SRV group has a single target, name that host in the error.
+        let host = match &*self.groups[start] {
+            [target] => target.host.clone(),
+            _ => self.host.clone(),
+        };
+        Err(SeedError::Resolve { host, message })
+    }
 }
 
 async fn read_seed(resolver: &Resolver, seed: &str, default_port: u16) -> Result<Seed, SeedError> {
@@ -65,15 +98,7 @@ impl Inner {
         &self,
         seeds: &[String],
     ) -> BoxFuture<'_, Result<Vec<SeedResult>, JoinError>> {
-        self.join_all(split_lists(seeds), false)
-    }
-
-    /// An `automatic` join never undoes a leave.
-    fn join_all(
-        &self,
-        seeds: Vec<String>,
-        automatic: bool,
-    ) -> BoxFuture<'_, Result<Vec<SeedResult>, JoinError>> {
+        let seeds = split_lists(seeds);
         Box::pin(async move {
             self.check_open()?;
             // Our address may have just changed, and the join must announce the current one.
@@ -81,7 +106,7 @@ impl Inner {
 
             let mut running: FuturesUnordered<_> = (seeds.into_iter())
                 .enumerate()
-                .map(|(at, seed)| async move { (at, self.join_seed(seed, automatic).await) })
+                .map(|(at, seed)| async move { (at, self.join_seed(seed, false).await) })
                 .collect();
             if running.is_empty() {
                 return Err(JoinError::NoSeeds);
@@ -102,15 +127,7 @@ impl Inner {
             results.sort_by_key(|(at, _)| *at);
             let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
 
-            // Report a rejection in `health`, unless another seed admitted us.
-            let attempts = || results.iter().flat_map(|seed| &seed.attempts);
-            let rejection = if attempts().any(reached_a_member) {
-                None
-            } else {
-                failure::rejection(attempts())
-            };
-            self.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
-
+            self.note_rejection(&results);
             if results.iter().any(SeedResult::is_joined) {
                 Ok(results)
             } else {
@@ -119,36 +136,38 @@ impl Inner {
         })
     }
 
+    /// Reports a rejection in `health`, unless another seed admitted us.
+    fn note_rejection(&self, results: &[SeedResult]) {
+        let attempts = || results.iter().flat_map(|seed| &seed.attempts);
+        let rejection =
+            if attempts().any(reached_a_member) { None } else { failure::rejection(attempts()) };
+        self.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
+    }
+
+    /// An `automatic` join never undoes a leave.
     async fn join_seed(&self, seed: String, automatic: bool) -> Result<SeedResult, Closed> {
         let mut attempts = Vec::new();
-        let port = self.config.default_port;
-        let Seed { name, host, groups } = match read_seed(&self.resolver, &seed, port).await {
+        let read = match read_seed(&self.resolver, &seed, self.config.default_port).await {
             Ok(read) => read,
             Err(error) => return Ok(SeedResult { seed, attempts, error: Some(error) }),
         };
 
         let mut error = None;
-        for (position, group) in groups.into_iter().enumerate() {
-            match self.resolver.addresses(&group).await {
-                Ok(addrs) => {
-                    if automatic {
-                        self.shared.hub.note_seed_lookup(&seed, position, &addrs);
-                    }
-                    attempts.extend(self.join_any(addrs, name.as_ref(), automatic).await?);
+        let mut next = 0;
+        // Later groups are only fallbacks.
+        while next < read.groups.len() && !attempts.iter().any(reached_a_member) {
+            let (position, addrs) = match read.resolve_from(next, &self.resolver).await {
+                Ok(resolved) => resolved,
+                Err(failed) => {
+                    error = Some(failed);
+                    break;
                 }
-                Err(message) => {
-                    // If an SRV group has a single target, name that host in the error.
-                    let host = match &*group {
-                        [target] => target.host.clone(),
-                        _ => host.clone(),
-                    };
-                    error.get_or_insert(SeedError::Resolve { host, message });
-                }
+            };
+            if automatic {
+                self.shared.hub.note_seed_lookup(&seed, position, &addrs);
             }
-            // Later groups are only fallbacks.
-            if attempts.iter().any(reached_a_member) {
-                break;
-            }
+            attempts.extend(self.join_any(addrs, read.name.as_ref(), automatic).await?);
+            next = position + 1;
         }
 
         // Contacts finish in random order, so sort them for a stable result.
@@ -238,7 +257,9 @@ impl Inner {
             by.is_some_and(|by| known.iter().any(|m| m.state.is_live() && m.id() == by));
         let attempt = Attempt { addr, result: answer.map(|answered| answered.records), is_own };
         if automatic {
-            lock(&self.seed_tasks).attempts.push(attempt.clone());
+            let attempts = &mut lock(&self.seed_tasks).attempts;
+            attempts.retain(|former| former.addr != addr);
+            attempts.push(attempt.clone());
         }
         Ok(Contact { attempt, was_known })
     }

@@ -9,9 +9,9 @@ use crate::error::{Attempt, SeedResult};
 
 pub(crate) struct SeedTasks {
     pub(crate) current: Vec<String>,
-    /// The latest attempt's results. `None` until the first attempt finishes.
+    /// Each seed's latest result. `None` until all first attempts have finished.
     pub(crate) results: Option<Vec<SeedResult>>,
-    /// The contacts completed so far in the latest attempt, which may still be running.
+    /// The latest contact with each address, including those of running attempts.
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) tasks: JoinSet<()>,
     /// For jitter, so that nodes that start together don't retry together.

@@ -21,15 +21,15 @@ type Records = BTreeMap<(String, RecordType), Vec<RData>>;
 
 /// A name server for tests. It sends answers that do not fit a packet over TCP only.
 #[derive(Clone)]
-struct NameServer {
-    addr: SocketAddr,
+pub(super) struct NameServer {
+    pub(super) addr: SocketAddr,
     records: Arc<Mutex<Records>>,
     /// The number of queries over UDP and over TCP.
     queries: Arc<Mutex<(usize, usize)>>,
 }
 
 impl NameServer {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let udp = UdpSocket::bind((own_loopback(), 0)).await.unwrap();
         let addr = udp.local_addr().unwrap();
         let tcp = TcpListener::bind(addr).await.unwrap();
@@ -39,11 +39,11 @@ impl NameServer {
         server
     }
 
-    fn set(&self, name: &str, kind: RecordType, data: Vec<RData>) {
+    pub(super) fn set(&self, name: &str, kind: RecordType, data: Vec<RData>) {
         self.records.lock().unwrap().insert((format!("{name}."), kind), data);
     }
 
-    fn set_ips(&self, name: &str, ips: impl IntoIterator<Item = IpAddr>) {
+    pub(super) fn set_ips(&self, name: &str, ips: impl IntoIterator<Item = IpAddr>) {
         let (mut v4, mut v6) = (Vec::new(), Vec::new());
         for ip in ips {
             match ip {
@@ -110,7 +110,11 @@ impl NameServer {
 }
 
 /// Starts a node over UDP and TCP that uses this name server.
-async fn node_using(name: &str, server: &NameServer, change: impl FnOnce(&mut Config)) -> TestNode {
+pub(super) async fn node_using(
+    name: &str,
+    server: &NameServer,
+    change: impl FnOnce(&mut Config),
+) -> TestNode {
     let mut config = quick(name);
     config.dns.servers = vec![server.addr];
     change(&mut config);
@@ -122,7 +126,7 @@ fn service(target: &str, port: u16) -> RData {
     service_with(0, target, port)
 }
 
-fn service_with(priority: u16, target: &str, port: u16) -> RData {
+pub(super) fn service_with(priority: u16, target: &str, port: u16) -> RData {
     RData::SRV(SRV::new(priority, 0, port, Name::from_str_relaxed(format!("{target}.")).unwrap()))
 }
 
@@ -286,7 +290,7 @@ async fn invalid_seeds_are_rejected_at_the_start() {
 
 /// Returns a name server with the same records. It answers after a pause, and ignores the queries
 /// for which `silent` returns true.
-async fn delayed_server(
+pub(super) async fn delayed_server(
     server: &NameServer,
     pause: Duration,
     silent: impl Fn(&str, RecordType) -> bool + Send + 'static,
