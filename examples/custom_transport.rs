@@ -1,7 +1,7 @@
 //! A custom transport over Unix domain sockets in one directory.
 //!
 //! Members have an IP address and a port, so a transport over anything else must map these to its
-//! own addresses. Here the node `10.0.0.1:7946` has two sockets in the directory, whose names
+//! own addresses. Here the node `127.0.0.1:7946` has two sockets in the directory, whose names
 //! contain this address: a datagram socket for packets, and a listening socket for streams.
 //!
 //! Comments explain the less obvious requirements of `Transport`. The program checks the transport
@@ -165,11 +165,6 @@ mod unix {
             MAX_PACKET_BYTES
         }
 
-        // Without this, a node would require keys, because its address looks like a network's.
-        fn is_loopback_only(&self) -> bool {
-            true
-        }
-
         async fn close(&self) {
             self.unlink();
             // Close the streams that were not accepted. Otherwise their peers would wait until the
@@ -199,7 +194,8 @@ mod unix {
 
     pub(crate) async fn run() -> Result<(), Box<dyn Error>> {
         let (mut out, dir, last_port) = (io::stdout(), tempfile::tempdir()?, Cell::new(1024));
-        let fresh = || SocketAddr::from(([10, 0, 0, 1], last_port.replace(last_port.get() + 1)));
+        // With any other address than loopback, a node would require keys.
+        let fresh = || SocketAddr::from(([127, 0, 0, 1], last_port.replace(last_port.get() + 1)));
         let bind = |addr: Option<_>| UnixTransport::bind(dir.path(), addr.unwrap_or_else(fresh));
         // This panics with the requirement that is not met. In your own crate, call it in a test.
         conformance::check(async |addr| bind(addr).expect("two sockets")).await;

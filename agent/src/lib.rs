@@ -247,8 +247,8 @@ fn describe(error: &StartError, format: WireFormat) -> String {
         _ => return error.to_string(),
     };
     format!(
-        "this node has no encryption and listens beyond loopback, so anyone could control the \
-         cluster; {advice}. If you trust the whole network, add --insecure instead"
+        "this node has no encryption and binds or advertises an address beyond loopback, so anyone \
+         could control the cluster; {advice}. If you trust the whole network, add --insecure instead"
     )
 }
 

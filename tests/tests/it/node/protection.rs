@@ -53,12 +53,15 @@ fn tcp(bound: &str, ip: [u8; 4], tls: Option<TlsConfig>) -> AnyTransport {
 }
 
 #[tokio::test]
-async fn the_bound_address_decides_and_the_advertised_one_does_not() {
-    for ip in [[127, 0, 0, 1], [10, 0, 0, 1]] {
-        for (bound, is_local) in [(LOOPBACK, true), (ANY, false)] {
-            assert_eq!(starts(net(&[bound], ip), plain()).await, is_local, "{bound}");
-            assert_eq!(starts(tcp(bound, ip, None), plain()).await, is_local, "{bound}");
-        }
+async fn both_the_bound_and_the_advertised_address_must_be_loopback() {
+    for (bound, ip, is_local) in [
+        (LOOPBACK, [127, 0, 0, 1], true),
+        (LOOPBACK, [10, 0, 0, 1], false),
+        (ANY, [127, 0, 0, 1], false),
+        (ANY, [10, 0, 0, 1], false),
+    ] {
+        assert_eq!(starts(net(&[bound], ip), plain()).await, is_local, "{bound} as {ip:?}");
+        assert_eq!(starts(tcp(bound, ip, None), plain()).await, is_local, "{bound} as {ip:?}");
     }
 }
 
