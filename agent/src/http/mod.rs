@@ -268,14 +268,18 @@ impl Viewer {
     }
 }
 
-/// Rejects clients on other hosts, and requests for foreign host names.
+/// Rejects clients on other hosts, forwarded requests, and requests for foreign host names.
 async fn require_local(
     Extension(client): Extension<Client>,
     request: Request,
     next: Next,
 ) -> Result<Response, Rejection> {
+    let is_forwarded =
+        ["forwarded", "x-forwarded-for"].iter().any(|name| request.headers().contains_key(*name));
     let text = if client == Client::Remote {
-        "this page is only served to the agent's own host; use a tunnel, or start the agent with --http-public\n"
+        "this page is only served to the agent's own host; use localhost or a tunnel, or start the agent with --http-public\n"
+    } else if is_forwarded {
+        "this page is not served through a proxy; use a tunnel, or start the agent with --http-public\n"
     } else if !names_this_machine(request.headers()) {
         "use the address at which the agent listens or localhost, or start the agent with --http-public\n"
     } else {

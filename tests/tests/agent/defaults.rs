@@ -43,17 +43,18 @@ fn the_flag_or_the_setting_opts_out() {
 }
 
 #[test]
-fn only_the_page_checks_the_host_name_even_on_a_wildcard_address() {
+fn only_the_page_checks_the_host_name_and_proxy_headers() {
     for (flags, of_page) in [(&[][..], 403), (&["--http-public"], 200)] {
         let (_a, bound) = http::start("a", &[&["--http", "0.0.0.0:0"], flags].concat());
         let at = bound.replace("0.0.0.0", "127.0.0.1");
         http::until(&at, "/readyz", "readiness", |answer| answer.status == 200);
-        let status = |route| {
-            http::request(&at, &format!("GET {route} HTTP/1.0\r\nHost: other.example\r\n\r\n"))
-                .status
-        };
-        assert_eq!(["/", "/state.json", "/explain/a"].map(status), [of_page; 3]);
-        assert_eq!(["/metrics", "/healthz", "/readyz"].map(status), [200; 3]);
+        for header in ["Host: other.example", "Forwarded: for=192.0.2.9", "X-Forwarded-For: ::1"] {
+            let status = |route| {
+                http::request(&at, &format!("GET {route} HTTP/1.0\r\n{header}\r\n\r\n")).status
+            };
+            assert_eq!(["/", "/state.json", "/explain/a"].map(status), [of_page; 3], "{header}");
+            assert_eq!(["/metrics", "/healthz", "/readyz"].map(status), [200; 3], "{header}");
+        }
     }
 }
 
