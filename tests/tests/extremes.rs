@@ -3,75 +3,71 @@
 //!
 //! This test has its own process, because it counts all panics of the process.
 
+use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use memberlist::{Builder, Config, Delegate, StartError, StateError};
-use memberlist_tests::{Cluster, quick};
+use futures::future::join_all;
+use memberlist::memory::MemoryNetwork;
+use memberlist::quic::{QuicConfig, QuicTransport};
+use memberlist::security::SecretKey;
+use memberlist::{Builder, Config, Delegate, Encryption, Memberlist, StartError, Transport};
+use memberlist_tests::cluster::addr;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
-/// The name of a setting, and the function that sets it.
-type Setting = (&'static str, fn(&mut Config, u64));
+const SECOND: Duration = Duration::from_secs(1);
+const FOREVER: &str = "18446744073709551615s 999999999ns";
+/// It fits into an `Instant` on Linux, but ten times as much doesn't fit into a `Duration`.
+const ALMOST_FOREVER: &str = "4000000000000000000s";
 
-macro_rules! counts {
-    ($($($field:tt).+),+ $(,)?) => {
-        [$((stringify!($($field).+), |config, n| {
-            config.$($field).+ = n.try_into().unwrap_or(!0);
-        })),+]
+/// Returns the JSON pointer of each number and duration in `value`, with its extremes.
+fn extremes(pointer: &str, value: &Value) -> Vec<(String, Vec<Value>)> {
+    let values = match value {
+        Value::Object(fields) => {
+            let of_field = |(name, field)| extremes(&format!("{pointer}/{name}"), field);
+            return fields.iter().flat_map(of_field).collect();
+        }
+        Value::Array(items) => {
+            let of_item = |(at, item)| extremes(&format!("{pointer}/{at}"), item);
+            return items.iter().enumerate().flat_map(of_item).collect();
+        }
+        Value::Number(_) => json!([0, 1, 255, 1000, 65_507, u32::MAX, usize::MAX]),
+        Value::String(text) if text.starts_with(char::is_numeric) => {
+            json!(["0s", "1ns", "24h", ALMOST_FOREVER, FOREVER])
+        }
+        _ => return Vec::new(),
     };
+    vec![(pointer.to_owned(), values.as_array().unwrap().clone())]
 }
 
-macro_rules! times {
-    ($($field:ident),+ $(,)?) => {
-        [$((stringify!($field), |config, n| {
-            config.protocol.$field = match n {
-                u64::MAX => Duration::MAX,
-                n => Duration::from_nanos(n),
-            };
-        })),+]
-    };
+/// Returns a description and a config for each extreme that passes validation.
+fn extreme_configs() -> Vec<(String, Config)> {
+    let usual = json!(Config::lan("name"));
+    let mut configs = Vec::new();
+    for (pointer, values) in extremes("", &usual) {
+        let mut valid = Vec::new();
+        for value in values {
+            let mut file = usual.clone();
+            *file.pointer_mut(&pointer).unwrap() = value.clone();
+            let field = pointer.split('/').rfind(|part| part.len() > 1).unwrap();
+            match serde_json::from_value::<Config>(file) {
+                Ok(config) => valid.push((format!("{pointer} = {value}"), config)),
+                Err(error) => assert!(error.to_string().contains(field), "{pointer}: {error}"),
+            }
+        }
+        // The two lowest and the two highest.
+        while valid.len() > 4 {
+            valid.remove(2);
+        }
+        configs.extend(valid);
+    }
+    assert!(configs.iter().any(|(_, it)| it.protocol.gossip_to_the_dead_time == Duration::MAX));
+    configs
 }
 
-fn settings() -> Vec<Setting> {
-    let counts: [Setting; 26] = counts![
-        default_port,
-        join_concurrency,
-        max_inbound_streams,
-        max_buffered_stream_bytes,
-        message_capacity,
-        event_capacity,
-        max_waiting_state_bytes,
-        protocol.indirect_probes,
-        protocol.suspicion_mult,
-        protocol.suspicion_max_timeout_mult,
-        protocol.awareness_max_multiplier,
-        protocol.gossip_nodes,
-        protocol.retransmit_mult,
-        protocol.user_broadcast_share_percent,
-        protocol.max_user_broadcasts,
-        protocol.max_push_pulls,
-        protocol.max_tombstones,
-        protocol.max_member_state_bytes,
-        protocol.max_packet_bytes,
-        protocol.max_meta_bytes,
-        protocol.max_members,
-        protocol.max_relays,
-        protocol.protocol_version,
-        protocol.application_versions.0,
-        protocol.application_versions.1,
-        protocol.application_versions.2,
-    ];
-    let times: [Setting; 9] = times![
-        probe_interval,
-        probe_timeout,
-        gossip_interval,
-        gossip_to_the_dead_time,
-        push_pull_interval,
-        stream_timeout,
-        dead_node_reclaim_time,
-        reconnect_interval,
-        reconnect_timeout,
-    ];
-    counts.into_iter().chain(times).collect()
+fn join_key() -> Encryption {
+    Encryption::from_join_key(SecretKey::from_bytes(&[7; 32]).unwrap())
 }
 
 struct App;
@@ -82,59 +78,139 @@ impl Delegate for App {
     }
 }
 
-/// Starts two nodes with these settings, which join, exchange messages and stop.
-async fn live(change: impl Fn(&mut Config)) -> Result<(), StartError> {
-    let cluster = Cluster::in_memory(1);
-    let config = |name: &str| {
-        let mut config = quick(name);
-        change(&mut config);
-        config
-    };
-    let a = cluster.try_start(Builder::new(config("a")).delegate(App), cluster.transport()).await?;
-    let (builder, mut messages) = Builder::new(config("b")).messages();
-    let b = cluster.try_start(builder, cluster.transport()).await?;
-    match a.set_state("key", "value").await {
-        Ok(()) => assert_eq!(a.member_state("a").get_str("key"), Some("value")),
-        Err(StateError::TotalTooLarge { limit, .. }) => {
-            assert_eq!(limit, config("a").protocol.max_member_state_bytes);
+/// Uses most of a node's API. The calls may fail, because some settings prevent them.
+async fn use_node<T: Transport>(node: &Memberlist<T>) {
+    let _ = timeout(SECOND, async {
+        tokio::join!(
+            node.set_state("key", "value"),
+            node.send_reliable("n1", "hello"),
+            node.broadcast("first"),
+            node.broadcast("second"),
+            node.update_meta("m"),
+            node.ping("n1"),
+            node.explain("n3"),
+        )
+    })
+    .await;
+    node.health().await.expect("the node still runs").to_string();
+}
+
+/// Runs a cluster through a leave, a late join, a crash, a restart and a partition. Each step
+/// takes `pace`.
+async fn live<T: Transport>(
+    config: &Config,
+    pace: Duration,
+    bind: impl Fn(&MemoryNetwork, usize) -> T,
+) -> Result<(), StartError> {
+    let network = MemoryNetwork::new(1);
+    let start = async |number: usize| {
+        let mut config = config.clone();
+        config.name = format!("n{number}");
+        config.seeds = vec![addr(0).to_string()];
+        if let Some(encryption) = &mut config.encryption {
+            // A clone would share its keyring with the other nodes.
+            encryption.keyring = join_key().keyring;
+            config.protocol.zone = format!("z{}", number % 2);
         }
-        Err(error) => panic!("{error}"),
-    }
-    let limit = Duration::from_secs(2);
-    let mut events = a.subscribe();
-    // These operations may fail, because some settings prevent them.
-    let _ = tokio::time::timeout(limit, b.join([a.addr().to_string()])).await;
-    let _ = tokio::time::timeout(limit, a.send_reliable("b", "hello")).await;
-    let _ = tokio::time::timeout(limit, a.broadcast("hello")).await;
-    let _ = tokio::time::timeout(limit, a.update_meta("m")).await;
-    let _ = tokio::time::timeout(limit, a.ping("b")).await;
-    let _ = tokio::time::timeout(limit, messages.next()).await;
-    b.shutdown().await;
-    let ended = tokio::time::timeout(limit, async { while events.next().await.is_some() {} });
-    let _ = ended.await;
-    a.stats().await.expect("the node still runs");
+        let builder = Builder::new(config).delegate(App);
+        builder.start(bind(&network, number)).await
+    };
+    let mut nodes: Vec<_> =
+        join_all((0..6).map(start)).await.into_iter().collect::<Result<_, _>>()?;
+    sleep(pace).await;
+    use_node(&nodes[0]).await;
+
+    let leaver = nodes.pop().unwrap();
+    let _ = leaver.leave(pace).await;
+    leaver.shutdown().await;
+    nodes.push(start(6).await?);
+    network.crash(addr(3));
+    sleep(pace * 4).await;
+
+    nodes[3] = start(3).await?;
+    network.partition(&[addr(0)], &[1, 2, 3, 4, 6].map(addr));
+    sleep(pace * 2).await;
+    use_node(&nodes[0]).await;
+    network.heal();
+    sleep(pace * 2).await;
+    join_all(nodes.iter().map(use_node)).await;
     Ok(())
 }
 
 /// The number of panics. A panic in a task of a node does not fail the test by itself.
 static PANICS: AtomicU32 = AtomicU32::new(0);
 
-#[tokio::test(start_paused = true)]
-async fn every_setting_at_its_extremes_works_or_is_an_error() {
-    let before = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        PANICS.fetch_add(1, Ordering::Relaxed);
-        before(info);
-    }));
-    for (name, set) in settings() {
-        for number in [0, 1, u64::MAX] {
-            let lived = tokio::spawn(live(move |config| set(config, number))).await;
-            let lived = lived.unwrap_or_else(|_| panic!("{name} = {number} panics"));
-            if let Err(error) = lived {
-                let field = name.split('.').nth(1).unwrap_or(name);
-                assert!(error.to_string().contains(field), "{name} = {number}: {error}");
-            }
-            assert_eq!(PANICS.load(Ordering::Relaxed), 0, "{name} = {number} panics in a task");
+fn assert_no_panic<T: Transport>(
+    configs: Vec<(String, Config)>,
+    bind: impl Fn(&MemoryNetwork, usize) -> T + Copy,
+) {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let before = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            PANICS.fetch_add(1, Ordering::Relaxed);
+            before(info);
+        }));
+    });
+
+    for (setting, config) in configs {
+        eprintln!("{setting}");
+        // An interval of 1 ns keeps the node busy at every tick of the clock.
+        let pace = if setting.contains("\"1ns") { SECOND / 10 } else { 5 * SECOND };
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+        if let Err(error) = runtime.block_on(live(&config, pace, bind)) {
+            // Only these two also depend on the transport and the encryption.
+            let is_size = |field| setting.contains(field) && error.to_string().contains(field);
+            assert!(is_size("max_packet_bytes") || is_size("max_meta_bytes"), "{setting}: {error}");
         }
+        assert_eq!(PANICS.load(Ordering::Relaxed), 0, "{setting} panics in a task");
     }
+}
+
+fn in_memory(network: &MemoryNetwork, number: usize) -> impl Transport + use<> {
+    network.bind(addr(number)).unwrap()
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_setting_at_its_extremes_works_or_is_an_error() {
+    assert_no_panic(extreme_configs(), in_memory);
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_protocol_setting_at_its_maximum_works_over_quic_with_zones() {
+    let mut configs = extreme_configs();
+    let maxima = [FOREVER.to_owned(), usize::MAX.to_string()];
+    configs.retain(|(setting, _)| {
+        setting.starts_with("/protocol") && maxima.iter().any(|max| setting.contains(max))
+    });
+    for (_, config) in &mut configs {
+        config.encryption = Some(join_key());
+    }
+    assert_no_panic(configs, |network, number| {
+        let host = in_memory(network, number);
+        let process = host.memory_process().unwrap();
+        QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap()
+    });
+}
+
+#[test]
+fn a_key_schedule_works_at_its_extremes() {
+    let mut configs = Vec::new();
+    for (every, grace) in [
+        (10 * SECOND, Duration::ZERO),
+        (10 * SECOND, 320 * SECOND),
+        (Duration::MAX, Duration::ZERO),
+        (Duration::MAX, Duration::MAX),
+    ] {
+        let mut encryption = join_key();
+        encryption.rotate_every = Some(every);
+        encryption.grace_period = Some(grace);
+        let mut config = Config::lan("name");
+        config.encryption = Some(encryption);
+        configs.push((format!("rotate every {every:?} with a grace of {grace:?}"), config));
+    }
+    assert_no_panic(configs, in_memory);
 }

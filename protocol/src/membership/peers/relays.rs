@@ -104,8 +104,8 @@ impl Selector<'_> {
             (k, &|_| true),
         ];
 
-        let mut chosen: Vec<usize> = Vec::with_capacity(k);
-        let mut names: Vec<NodeId> = Vec::with_capacity(k);
+        let mut chosen: Vec<usize> = Vec::new();
+        let mut names: Vec<NodeId> = Vec::new();
         for (most, fits) in kinds {
             let wanted = most.min(k - chosen.len());
             let found = self.members.random(wanted, self.rng, |record| {

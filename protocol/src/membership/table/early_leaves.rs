@@ -5,7 +5,7 @@
 //! process must therefore refute it first.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::membership::{Membership, highest_after};
 use crate::message::{Alive, Dead};
@@ -19,7 +19,14 @@ const MAX_LEAVES: usize = 256;
 struct EarlyLeave {
     name: NodeId,
     incarnation: u32,
-    expires_at: Instant,
+    received_at: Instant,
+    lifetime: Duration,
+}
+
+impl EarlyLeave {
+    fn is_current(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.received_at) < self.lifetime
+    }
 }
 
 /// Leave messages about unknown members, oldest first.
@@ -30,7 +37,7 @@ impl Membership {
     /// Returns the members that have recently left, and that this node has never listed.
     #[doc(hidden)]
     pub fn unlisted_leaves(&self, now: Instant) -> Vec<NodeId> {
-        let recent = self.members.early_leaves.0.iter().filter(|early| now < early.expires_at);
+        let recent = self.members.early_leaves.0.iter().filter(|early| early.is_current(now));
         let unlisted = recent.filter(|early| self.members.known(&early.name).is_none());
         unlisted.map(|early| early.name.clone()).collect()
     }
@@ -45,7 +52,7 @@ impl Membership {
         let Ok(name) = NodeId::new(leave.node) else { return };
 
         let leaves = &mut self.members.early_leaves.0;
-        leaves.retain(|early| now < early.expires_at);
+        leaves.retain(|early| early.is_current(now));
         if leaves.iter().any(|early| early.name == name && early.incarnation >= leave.incarnation) {
             return;
         }
@@ -53,8 +60,9 @@ impl Membership {
             leaves.pop_front();
         }
 
-        let expires_at = now + self.config.gossip_to_the_dead_time;
-        leaves.push_back(EarlyLeave { name, incarnation: leave.incarnation, expires_at });
+        let incarnation = leave.incarnation;
+        let lifetime = self.config.gossip_to_the_dead_time;
+        leaves.push_back(EarlyLeave { name, incarnation, received_at: now, lifetime });
     }
 
     /// Returns `true` if a remembered leave supersedes this alive message, and asks the announced
@@ -63,7 +71,7 @@ impl Membership {
         let beats = |early: &&EarlyLeave| {
             early.name.as_str() == alive.node
                 && early.incarnation >= alive.incarnation
-                && now < early.expires_at
+                && early.is_current(now)
         };
         let Some(early) = self.members.early_leaves.0.iter().rfind(beats) else { return false };
         self.ask_to_refute_leave(alive, early.incarnation, now);

@@ -82,7 +82,7 @@ impl Tombstones {
             let age = now.saturating_duration_since(tombstone.reaped_at);
             is_same_address
                 && alive.incarnation <= tombstone.incarnation
-                && age <= dead_window * REJECTION_WINDOWS
+                && age <= dead_window.saturating_mul(REJECTION_WINDOWS)
         })
     }
 
