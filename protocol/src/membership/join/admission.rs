@@ -316,10 +316,14 @@ impl Membership {
     }
 
     /// Flags two members as sharing an address, if one came back from the dead while the other was
-    /// listed there.
-    pub(crate) fn check_shared_address(&mut self, position: usize) {
+    /// live there. The returning member had been dead since `died_at`.
+    pub(crate) fn check_shared_address(&mut self, position: usize, died_at: Instant) {
         let node = Arc::clone(&self.members.at(position).node);
-        let is_other = |record: &&Record| record.id != node.id && record.state() != NodeState::Left;
+        // A member that was dead all along is just a former process at this address.
+        let is_other = |record: &&Record| {
+            let has_died_since = record.state() == NodeState::Dead && record.since >= died_at;
+            record.id != node.id && (record.state().is_live() || has_died_since)
+        };
         let others = self.members.at_addr(node.addr).filter(is_other);
         let Some(other) = others.max_by_key(|record| record.since).map(|it| it.id.clone()) else {
             return;

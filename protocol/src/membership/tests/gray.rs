@@ -412,6 +412,20 @@ fn two_members_at_one_address_die_once_and_are_reported() {
 }
 
 #[test]
+fn a_former_process_does_not_share_the_address_of_its_successor() {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.machine.proven_dead(&Dead { incarnation: 1, node: "n1", from: "n0" }, None, one.now);
+    one.receive(1, &[Message::Alive(alive("successor", 1, 1))]);
+    one.advance(secs(1));
+    one.machine.proven_dead(&Dead { incarnation: 1, node: "successor", from: "n0" }, None, one.now);
+    assert_eq!(one.machine.member("successor").unwrap().state, NodeState::Dead);
+
+    one.advance(secs(1));
+    one.receive(1, &[Message::Alive(alive("successor", 1, 2))]);
+    assert!(!one.machine.shares_address(&Peer { addr: addr(1), name: None }));
+}
+
+#[test]
 fn a_node_does_not_keep_declaring_the_death_of_a_member_with_its_own_address() {
     let mut one = SingleNode::with_members(quiet(), 1);
     one.receive(1, &[Message::Alive(alive("n2", 0, 1))]);
