@@ -99,6 +99,15 @@ pub trait Application {
         Vec::new()
     }
 
+    /// Returns what to announce for a join key's fingerprint. All members must agree on this.
+    ///
+    /// A generated key changes how well packets compress, and so when gossip uses up its budget. A
+    /// simulation must therefore replace the fingerprint, or its runs don't repeat.
+    #[doc(hidden)]
+    fn announced_key(&self, key: crate::keys::KeyId) -> crate::keys::KeyId {
+        key
+    }
+
     /// Returns whether only nodes of this cluster can answer, because the caller enforces a label,
     /// a key or certificates.
     ///

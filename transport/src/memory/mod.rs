@@ -120,6 +120,7 @@ struct Shared {
     max_packet_bytes: AtomicUsize,
     shows_crashes: AtomicBool,
     counters: Counters,
+    replaced: Arc<process::Replaced>,
 }
 
 struct Table {
@@ -164,6 +165,7 @@ impl MemoryNetwork {
                 max_packet_bytes: AtomicUsize::new(DEFAULT_MAX_PACKET_BYTES),
                 shows_crashes: AtomicBool::new(false),
                 counters: Counters::default(),
+                replaced: Arc::default(),
             }),
         }
     }
@@ -192,7 +194,8 @@ impl MemoryNetwork {
         host.processes += 1;
         // Mix in the process count, so that a restarted process gets a different seed.
         let words = addr_words(addr).into_iter().chain([host.processes]);
-        let process = MemoryProcess::new(Dice::new(self.shared.seed, words).number());
+        let seed = Dice::new(self.shared.seed, words).number();
+        let process = MemoryProcess::new(seed, Arc::downgrade(&self.shared.replaced));
         let dice = Dice::new(self.shared.seed, addr_words(addr));
         let endpoint = Arc::new(Endpoint::new(addr, dice, process, Arc::clone(&host.uplink)));
         table.endpoints.insert(addr, Arc::clone(&endpoint));

@@ -1,9 +1,13 @@
 //! The simulated process behind a transport: its random seed, and whether it is frozen.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
 
+use super::link::Dice;
 use crate::lock;
+
+/// The random values that a network has replaced, in order of appearance.
+pub(super) type Replaced = Mutex<Vec<[u8; 8]>>;
 
 /// The simulated process of a node on a [`MemoryNetwork`](super::MemoryNetwork).
 ///
@@ -16,13 +20,14 @@ pub struct MemoryProcess(Arc<State>);
 #[derive(Debug)]
 struct State {
     seed: u64,
+    replaced: Weak<Replaced>,
     /// The tasks to wake on thaw, or `None` if the process isn't frozen.
     frozen: Mutex<Option<Vec<Waker>>>,
 }
 
 impl MemoryProcess {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(Arc::new(State { seed, frozen: Mutex::default() }))
+    pub(super) fn new(seed: u64, replaced: Weak<Replaced>) -> Self {
+        Self(Arc::new(State { seed, replaced, frozen: Mutex::default() }))
     }
 
     /// Returns the seed for the node's random choices. Keys and nonces must not come from it.
@@ -31,6 +36,19 @@ impl MemoryProcess {
     /// that address.
     pub fn seed(&self) -> u64 {
         self.0.seed
+    }
+
+    /// Replaces a random value with one that is the same in every run, and for every process on
+    /// the network. Returns `value` itself if the network is gone, as when it only gave a seed.
+    #[doc(hidden)]
+    pub fn stand_in(&self, value: [u8; 8]) -> [u8; 8] {
+        let Some(replaced) = self.0.replaced.upgrade() else { return value };
+        let mut replaced = lock(&replaced);
+        let position = replaced.iter().position(|known| *known == value).unwrap_or(replaced.len());
+        if position == replaced.len() {
+            replaced.push(value);
+        }
+        Dice::new(position as u64, []).number().to_le_bytes()
     }
 
     /// Returns `Pending` while the process is [frozen](super::MemoryNetwork::freeze).

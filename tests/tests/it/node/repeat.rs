@@ -265,3 +265,27 @@ fn nodes_on_sockets_stay_unpredictable() {
     };
     assert_ne!(run_id(), run_id());
 }
+
+/// The keys differ in how well their fingerprints compress next to the rest of a record.
+#[test]
+fn a_run_does_not_depend_on_the_bytes_of_its_join_key() {
+    let digest_with = |join_key: u8| async move {
+        let cluster = Cluster::in_memory(1);
+        let mut nodes = Vec::new();
+        for number in 0..16 {
+            let mut config = Config::lan(format!("n{number}"));
+            config.seeds = vec![host(8).to_string()];
+            config.encryption = Some(Encryption::from_join_key(key(join_key)));
+            nodes.push(cluster.start_at(host(number), Builder::new(config)).await);
+        }
+        sleep(2 * SECOND).await;
+        assert_eq!(nodes[0].member_count(), 16);
+        cluster.network().digest()
+    };
+
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_time().start_paused(true);
+    let digests =
+        Vec::from_iter((0..12).map(|key| runtime.build().unwrap().block_on(digest_with(key))));
+    assert_eq!(digests, [digests[0]; 12]);
+}
