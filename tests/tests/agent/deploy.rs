@@ -253,6 +253,8 @@ fn the_image_has_the_version_as_its_tag() {
     let image = format!("localhost/memberlist-agent:{}", env!("CARGO_PKG_VERSION"));
     assert!(deploy("kubernetes.yaml").contains(&format!("image: {image}\n")));
     assert!(deploy("Containerfile").contains(&format!("-t {image} ")));
+    // The agent needs a glibc that is at least as new as that of its build.
+    assert!(["-trixie ", "-debian13:"].iter().all(|base| deploy("Containerfile").contains(base)));
 }
 
 #[test]
