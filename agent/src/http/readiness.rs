@@ -103,5 +103,4 @@ fn has_answered(error: &ExchangeError) -> bool {
     // In Go's format, a busy seed answers with `Refused`.
     error.is_rejection()
         || matches!(error, ExchangeError::Busy { .. } | ExchangeError::Refused { .. })
-        || matches!(error, ExchangeError::StateTooLarge { .. })
 }

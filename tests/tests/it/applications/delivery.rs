@@ -184,16 +184,44 @@ async fn an_impatient_call_does_not_reorder_a_burst() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bursts_complete_again_after_a_real_overload() {
+async fn goodput_survives_callers_that_enforce_their_deadline_by_cancelling() {
+    for (limit, percent) in [(5 * SECOND, 120), (5 * SECOND, 300), (1010 * MS, 120)] {
+        let nodes = Site::lan().three_with_handler(50 * MS).await;
+        let began = Instant::now();
+        let calls = randomly(8 * percent, 40 * SECOND).into_iter().map(async |at| {
+            sleep_until(began + at).await;
+            let call = tokio::time::timeout(SECOND, nodes[1].request("n0", "", limit));
+            matches!(call.await, Ok(Ok(_)))
+        });
+        let succeeded = successes(&join_all(calls).await);
+        assert!(succeeded >= 680, "{succeeded} of 800 at {percent} % within {limit:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn goodput_survives_a_handler_that_aborts_and_also_has_cheap_requests() {
     let site = Site::lan();
-    let nodes = site.three_with_handler(10 * MS).await;
-    let bursts = (2..8).flat_map(|burst| vec![burst * 5 * SECOND; 70]).collect();
-    let (_, _, bursts) = tokio::join!(
-        ask_at(&nodes[2], randomly(1500, 5 * SECOND), SECOND),
-        ask_at(&nodes[1], evenly(3200, 40 * SECOND), SECOND),
-        ask_at(&nodes[1], bursts, SECOND),
-    );
-    assert_eq!(successes(&bursts[3 * 70..]), 3 * 70);
+    let (builder, mut requests) = site.builder(0).requests();
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            let mut steps = request.payload.len();
+            while steps > 0 && request.is_awaited() {
+                sleep(10 * MS).await;
+                steps -= 1;
+            }
+            request.respond("done");
+        }
+    });
+    let nodes = site.three(builder).await;
+
+    let began = Instant::now();
+    let slow = evenly(240, 40 * SECOND).into_iter().map(async |at| {
+        sleep_until(began + at).await;
+        nodes[1].request("n0", vec![0; 20], SECOND).await.is_ok()
+    });
+    let cheap = ask_at(&nodes[2], evenly(240, 40 * SECOND), SECOND);
+    let succeeded = successes(&tokio::join!(join_all(slow), cheap).0);
+    assert!(succeeded >= 170, "{succeeded} of 200");
 }
 
 #[tokio::test(start_paused = true)]
