@@ -128,7 +128,9 @@ impl Retries {
 
     fn note_end(&mut self, node: &Inner, at: usize, was_alone: bool, result: SeedResult) {
         let began = self.each[at].began;
-        if was_alone && result.attempts.iter().any(reached_a_member) {
+        // A seed can respond without becoming a member, and two of those would force each other.
+        let has_joined = was_alone && !is_alone(node);
+        if has_joined && result.attempts.iter().any(reached_a_member) {
             for other in self.each.iter_mut().filter(|it| it.due.is_some() && it.began < began) {
                 other.due = Some(Instant::now());
                 other.is_forced = true;

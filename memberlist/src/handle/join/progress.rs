@@ -7,7 +7,7 @@ use memberlist_transport::lock;
 use tokio::time::Instant;
 
 use super::bootstrap::is_alone;
-use super::failure;
+use super::{failure, reached_a_member};
 use crate::error::{JoinError, SeedResult};
 use crate::handle::Inner;
 use crate::log::macros::{debug, info, warn};
@@ -85,7 +85,8 @@ impl Progress {
 
     /// Called once the node has members or has left, and its last attempt has ended.
     pub(super) fn end(self, node: &Inner) {
-        let seeds = self.results.iter().flatten().filter(|seed| seed.is_joined()).count();
+        let has_admitted = |seed: &&SeedResult| seed.attempts.iter().any(reached_a_member);
+        let seeds = self.results.iter().flatten().filter(has_admitted).count();
         if seeds > 0 {
             info!(
                 seeds,

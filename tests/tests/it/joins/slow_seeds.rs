@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hickory_proto::rr::RecordType;
 use memberlist::transport::conformance::pace_paused_clock;
-use memberlist::{Builder, Config};
+use memberlist::{Builder, Config, Delegate, Node, Refusal};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::{Cluster, TestNode, agree};
 use tokio::time::{Instant, sleep};
@@ -50,6 +50,26 @@ async fn a_successful_retry_also_joins_the_other_seeds() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn seeds_that_respond_but_are_not_admitted_get_a_backoff() {
+    struct AdmitsNobody;
+    impl Delegate for AdmitsNobody {
+        fn admit_alive(&self, node: &Node) -> Result<(), Refusal> {
+            if node.id == "n0" { Ok(()) } else { Err(Refusal("too old".into())) }
+        }
+    }
+
+    let cluster = Cluster::in_memory(1);
+    crate::transports::quic_links::set_round_trip(&cluster, SECOND / 100);
+    let _seeds = [start(&cluster, 1, &[]).await, start(&cluster, 2, &[]).await];
+    let mut builder = Builder::new(Config::lan("n0")).delegate(AdmitsNobody);
+    builder.config().seeds = vec![addr(1).to_string(), addr(2).to_string()];
+    let _node = cluster.start_at(addr(0), builder).await;
+    sleep(30 * SECOND).await;
+    let streams = cluster.network().stats().streams_opened;
+    assert!(streams < 100, "{streams}");
+}
+
 #[tokio::test]
 async fn a_silent_name_server_delays_neither_retries_nor_checks_of_an_address() {
     let silent = delayed_server(&NameServer::start().await, Duration::ZERO, |_, _| true).await;
@@ -88,4 +108,15 @@ async fn silent_targets_of_many_priorities_cost_two_timeouts() {
     let began = Instant::now();
     node.join("_memberlist._udp.example").await.unwrap();
     assert!(began.elapsed() < 8 * SECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn seeds_with_one_name_share_a_lookup() {
+    pace_paused_clock();
+    let server = NameServer::start().await;
+    let (asked, queries) = std::sync::mpsc::channel();
+    let slow = delayed_server(&server, SECOND / 10, move |_, kind| asked.send(kind).is_err()).await;
+    let node = node_using("node", &slow, |_| {}).await;
+    node.join(["host.example:1", "host.example:2", "host.example:3"]).await.unwrap_err();
+    assert_eq!(queries.try_iter().filter(|kind| *kind == RecordType::A).count(), 1);
 }
