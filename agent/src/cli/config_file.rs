@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use clap::Arg;
+use clap::{Arg, ArgAction};
 use memberlist::protocol::config_serde::{Table, read_table, without_keys};
 use memberlist::{Config, EncryptionTable, SettingsFile, TransportConfig};
 use serde::de::{
@@ -282,7 +282,8 @@ fn flags(agent: &Value, known: &[&Arg]) -> Result<FileFlags, String> {
 
         let flag = format!("--{}", flag.replace('_', "-"));
         let values = match value {
-            Value::Array(values) => values.as_slice(),
+            Value::Array(values) if matches!(arg.get_action(), ArgAction::Append) => values,
+
             value => std::slice::from_ref(value),
         };
         for value in values {

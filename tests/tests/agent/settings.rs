@@ -136,6 +136,7 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
         ("[agent]\nname = \"b\"\n", "`agent.name` belongs at the top"),
         ("[agent]\nbind = { x = 1 }\n", "`agent.bind`"),
         ("[agent]\nlabel = false\n", "`agent.label` needs a value"),
+        ("[agent]\nlabel = []\n", "`agent.label` is not a string"),
         ("name = 101\n", "`name`: invalid type"),
         ("protocol = [\"wan\"]\n", "`protocol`: invalid type"),
         ("encryption = []\n", "`encryption`: invalid type"),

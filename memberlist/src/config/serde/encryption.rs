@@ -109,6 +109,8 @@ mod tests {
                 "`encryption.grace_period` needs `rotate_every`",
             ),
             (r#"{"keys": ["KEY"], "KEY": true}"#, "(a key)"),
+            (r#"{"keyring_file": "'KEY','KEY'"}"#, "`encryption.keyring_file`: expected the path"),
+            (r#"{"join_key_file": "KEY\nKEY"}"#, "`encryption.join_key_file`: expected the path"),
             (r#"{"keys": "KEY"}, "seeds": ["KEY:x"]"#, "`seeds` has an invalid entry"),
             (r#"{"keyring_file": "[\"KEY\"]"}"#, "`encryption.keyring_file`: expected the path"),
         ] {

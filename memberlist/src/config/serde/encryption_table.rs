@@ -62,9 +62,10 @@ impl EncryptionTable {
     /// Guesses whether the user pasted a key instead of a path. An ordinary path can be valid
     /// base64 too.
     pub fn is_pasted_key(path: &Path) -> bool {
-        // A keyring file's content is a JSON list of keys.
-        let quoted = path.to_str().unwrap_or_default().split('"').nth(1);
-        let text = quoted.or(path.to_str()).unwrap_or_default().trim();
+        // The content of a key file can have several keys, with quotes and brackets.
+        let is_separator = |it: char| it.is_whitespace() || "[]\"',".contains(it);
+        let mut words = path.to_str().unwrap_or_default().split(is_separator);
+        let text = words.find(|word| !word.is_empty()).unwrap_or_default();
         if SecretKey::from_base64(text).is_err() || path.exists() {
             return false;
         }

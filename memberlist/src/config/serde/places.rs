@@ -17,6 +17,8 @@ fn tables() -> Vec<(&'static str, &'static [&'static str])> {
         ("encryption", fields_of::<super::encryption_table::EncryptionTable>()),
         #[cfg(feature = "metrics")]
         ("metrics", fields_of::<crate::metrics::Metrics>()),
+        #[cfg(feature = "metrics")]
+        ("metrics.labels", &[]),
         #[cfg(feature = "dns")]
         ("dns", fields_of::<crate::Dns>()),
         #[cfg(any(feature = "net", feature = "_tcp", feature = "_quic"))]
