@@ -46,6 +46,7 @@ async fn a_slow_transfer_is_not_blamed_on_the_seed_and_both_ways_out_work() {
         let text = error.to_string();
         assert!(text.contains("`protocol.stream_timeout`"), "{owner}, {len}: {text}");
         assert!(text.contains("compress_application_data") && !text.contains("down"), "{text}");
+        assert_eq!(text.contains("stopped responding"), owner == 1, "{text}");
         let JoinError::NoneReached(seeds) = error else { panic!("{text}") };
         assert!(matches!(seeds[0].attempts[0].result, Err(ExchangeError::StateTooLarge { .. })));
 
