@@ -7,8 +7,8 @@
 //!   [`FIRST_BACKOFF`] to [`Config::seed_retry_interval`](crate::Config::seed_retry_interval).
 //! - The first attempt is always made. Later attempts are made only while the node has no other
 //!   members, and has not left.
-//! - Once a seed admits the node, the others are tried once more, because they may have formed
-//!   separate clusters.
+//! - When one seed is due, all idle ones are tried with it, because they may have formed separate
+//!   clusters.
 //! - The task ends with the node, and does not keep the node alive.
 
 use std::sync::{Arc, Weak};
@@ -26,7 +26,6 @@ use tracing::Instrument;
 
 use super::checks::check_periodically;
 use super::progress::Progress;
-use super::reached_a_member;
 use super::tasks::SeedTasks;
 use crate::driver::own_address::check_address;
 use crate::error::{Closed, SeedResult};
@@ -57,34 +56,30 @@ async fn join_while_alone(node: Weak<Inner>, mut retries: Retries) {
 }
 
 /// When one seed is tried.
+#[derive(Clone)]
 struct Retry {
     backoff: Backoff,
-    /// When the latest attempt began.
-    began: Instant,
     /// `None` while an attempt runs.
     due: Option<Instant>,
-    /// Whether to make the next attempt even if the node is no longer alone.
-    is_forced: bool,
 }
 
 struct Retries {
     seeds: Vec<String>,
     /// One for each seed.
     each: Vec<Retry>,
+    /// The first attempts are made even if the node is no longer alone, because the application
+    /// may be waiting for their results.
+    is_first: bool,
     /// `None` while the node has members and no attempt runs.
     progress: Option<Progress>,
-    first_backoff: Duration,
     rng: StdRng,
 }
 
 impl Retries {
     fn new(seeds: Vec<String>, longest: Duration, rng: StdRng) -> Self {
-        let now = Instant::now();
-        let first_backoff = FIRST_BACKOFF.min(longest);
-        let backoff = Backoff::new(first_backoff, longest);
-        // The first attempt is forced, because the application may be waiting for its results.
-        let retry = |_| Retry { backoff, began: now, due: Some(now), is_forced: true };
-        Self { each: seeds.iter().map(retry).collect(), seeds, progress: None, first_backoff, rng }
+        let retry =
+            Retry { backoff: Backoff::new(FIRST_BACKOFF, longest), due: Some(Instant::now()) };
+        Self { each: vec![retry; seeds.len()], seeds, is_first: true, progress: None, rng }
     }
 
     /// Makes the attempts that are due, until none is running. Returns when to call this again.
@@ -92,28 +87,30 @@ impl Retries {
         let mut running = FuturesUnordered::new();
         let mut rejection_check = Instant::now() + REJECTION_CHECK_INTERVAL;
         loop {
-            let now = Instant::now();
-            let is_alone = is_alone(node);
-            for (at, retry) in self.each.iter_mut().enumerate() {
-                let is_due = retry.due.is_some_and(|due| due <= now);
-                if is_due && (is_alone || retry.is_forced) {
-                    *retry = Retry { began: now, due: None, is_forced: false, ..*retry };
-                    self.progress.get_or_insert_with(|| Progress::begin(node, self.seeds.len()));
-                    let attempt = attempt(node, self.seeds[at].clone());
-                    running.push(attempt.map(move |result| (at, is_alone, result)));
-                } else if is_due {
-                    retry.due = Some(now + self.first_backoff);
+            let is_wanted = std::mem::take(&mut self.is_first) || is_alone(node);
+            if is_wanted && self.next_due().is_some_and(|due| due <= Instant::now()) {
+                self.progress.get_or_insert_with(|| Progress::begin(node, self.seeds.len()));
+                let jitter = self.jitter();
+                for (at, retry) in self.each.iter_mut().enumerate() {
+                    if retry.due.take().is_some() {
+                        let attempt = attempt(node, self.seeds[at].clone());
+                        running.push(attempt.map(move |result| (at, jitter, result)));
+                    }
                 }
             }
 
-            let next = self.each.iter().filter_map(|retry| retry.due).min();
+            let next = self.next_due().filter(|_| is_wanted);
             if running.is_empty() {
-                return Ok(next.filter(|_| is_alone).unwrap_or_else(|| self.rest(node)));
+                return Ok(next.unwrap_or_else(|| self.rest(node)));
             }
             tokio::select! {
                 biased;
-                Some((at, was_alone, result)) = running.next() => {
-                    self.note_end(node, at, was_alone, result?);
+                Some((at, jitter, result)) = running.next() => {
+                    let retry = &mut self.each[at];
+                    retry.due = Some(Instant::now() + retry.backoff.next_delay().mul_f64(jitter));
+                    if let Some(progress) = &mut self.progress {
+                        progress.note_result(node, &self.seeds, at, result?);
+                    }
                 }
                 () = sleep_until(rejection_check) => {
                     if let Some(progress) = &mut self.progress {
@@ -126,22 +123,8 @@ impl Retries {
         }
     }
 
-    fn note_end(&mut self, node: &Inner, at: usize, was_alone: bool, result: SeedResult) {
-        let began = self.each[at].began;
-        // A seed can respond without becoming a member, and two of those would force each other.
-        let has_joined = was_alone && !is_alone(node);
-        if has_joined && result.attempts.iter().any(reached_a_member) {
-            for other in self.each.iter_mut().filter(|it| it.due.is_some() && it.began < began) {
-                other.due = Some(Instant::now());
-                other.is_forced = true;
-            }
-        }
-
-        let delay = self.each[at].backoff.next_delay();
-        self.each[at].due = Some(self.after(delay));
-        if let Some(progress) = &mut self.progress {
-            progress.note_result(node, &self.seeds, at, result);
-        }
+    fn next_due(&self) -> Option<Instant> {
+        self.each.iter().filter_map(|retry| retry.due).min()
     }
 
     /// Prepares for the node to lose its members, and returns when to check for that.
@@ -149,7 +132,7 @@ impl Retries {
         if let Some(progress) = self.progress.take() {
             progress.end(node);
         }
-        let due = self.after(self.first_backoff);
+        let due = Instant::now() + FIRST_BACKOFF.mul_f64(self.jitter());
         for retry in &mut self.each {
             retry.backoff.reset();
             retry.due = Some(due);
@@ -157,9 +140,9 @@ impl Retries {
         due
     }
 
-    /// Adds jitter, so that nodes that start together don't retry together.
-    fn after(&mut self, delay: Duration) -> Instant {
-        Instant::now() + delay.mul_f64(self.rng.random_range(0.75..1.25))
+    /// Returns a factor for a delay, so that nodes that start together don't retry together.
+    fn jitter(&mut self) -> f64 {
+        self.rng.random_range(0.75..1.25)
     }
 }
 
