@@ -25,7 +25,7 @@
 //! reads only the readable form. For such types, use [`encode_readable`] at the sender and
 //! [`decode_readable`] at the receiver.
 //!
-//! To move a running cluster from [`typed::encode`](super::encode) to this format, mark the new
+//! To move a running cluster from [`bincode`](super::bincode) to this format, mark the new
 //! values, for example with a prefix that no old value has: some bytes decode in both formats, to
 //! different values. Let all nodes read both formats first, and change the encoder in a second
 //! upgrade.

@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     #[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
     println!("{} metrics", memberlist::metrics::CATALOGUE.len());
     #[cfg(feature = "typed")]
-    println!("a typed value: {:?}", memberlist::typed::encode(&("zone", 7)));
+    println!("a typed value: {:?}", memberlist::typed::bincode::encode(&("zone", 7)));
     #[cfg(feature = "serde")]
     println!("{}", serde_json::to_string(&config("a")?)?);
     Ok(())

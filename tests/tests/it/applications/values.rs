@@ -81,7 +81,7 @@ fn a_member_state_is_built_iterated_and_serialized() {
     let state = MemberState::try_from(batch).unwrap();
     assert_eq!(Vec::from_iter(&state), [("binary", &[255, 0][..]), ("text", b"ready")]);
     assert_eq!(json!(state), json!({ "binary": [255, 0], "text": "ready" }));
-    memberlist::typed::encode(&state).unwrap();
+    memberlist::typed::bincode::encode(&state).unwrap();
 
     let invalid = MemberState::try_from(StateBatch::new().set("", "value"));
     assert_eq!(invalid, Err(StateError::KeyLength { len: 0 }));
@@ -106,7 +106,7 @@ async fn health_and_stats_are_serialized() {
     assert!(pings > 0);
     assert_eq!(written["packets_sent_by_kind"]["ping"]["packets"], pings);
     assert_eq!(written["drops"]["wrong_key"], 0);
-    memberlist::typed::encode(&(health, stats)).unwrap();
+    memberlist::typed::bincode::encode(&(health, stats)).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
