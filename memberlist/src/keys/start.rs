@@ -1,10 +1,12 @@
 //! Validates the encryption config before a node starts.
 
 use memberlist_protocol::keys::KeyId;
-use memberlist_security::durable;
+use memberlist_security::{SecretKey, durable};
+use memberlist_transport::RateLimit;
 
+use super::state::summary::Summary;
 use super::store::side_file;
-use crate::config::Config;
+use crate::config::{Config, Encryption};
 use crate::error::StartError;
 use crate::log::macros::warn;
 
@@ -27,6 +29,37 @@ pub(crate) fn check_keyring_file(config: &Config) -> Result<(), StartError> {
         warn!(path = %path.display(), "a rotation cannot write the keyring file: {}", side_file::MOUNTED);
     }
     Ok(())
+}
+
+impl Encryption {
+    /// Records the fingerprints of the `configured` keys next to the keyring file. Returns `false`
+    /// instead if they have replaced the recorded ones, and this node has never had any of them, so
+    /// that the file would silently override them. Only for the agent, and not a stable API.
+    #[doc(hidden)]
+    pub fn record_configured_keys(&self, configured: &[SecretKey]) -> bool {
+        let file = side_file::CONFIGURED;
+        let Some(path) = &self.keyring_file else { return true };
+        if configured.is_empty() || file.check_directory(path).is_err() {
+            return true;
+        }
+
+        let recorded = file.read(path);
+        let history = Summary::parse(&side_file::HISTORY.read(path));
+        let mut known = Vec::from_iter(recorded.split_whitespace().flat_map(str::parse));
+        let has_record = !known.is_empty();
+        known.extend(self.keyring.list().iter().map(|key| key.fingerprint));
+        known.extend(history.records.iter().map(|(key, _)| *key));
+        if has_record && configured.iter().all(|key| !known.contains(&key.fingerprint())) {
+            return false;
+        }
+
+        let lines =
+            String::from_iter(configured.iter().map(|key| format!("{}\n", key.fingerprint())));
+        if lines != recorded {
+            file.write(path, &lines, &RateLimit::default());
+        }
+        true
+    }
 }
 
 pub(crate) fn join_key_ids(config: &Config) -> Vec<KeyId> {

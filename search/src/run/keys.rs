@@ -159,7 +159,7 @@ pub(super) async fn command(
         KeyCommand::Install => Ok(keys.install(key(number)).await),
         KeyCommand::Activate | KeyCommand::ActivateHeld => keys.activate(name).await,
         KeyCommand::Remove | KeyCommand::RemoveHeld => keys.remove(name).await,
-        KeyCommand::RotateTo => keys.rotate_to(key(number)).await,
+        KeyCommand::RotateTo => keys.with_grace(Duration::ZERO).rotate_to(key(number)).await,
         KeyCommand::Rotate => {
             let keys = keys.with_grace(Duration::from_secs(20) * number.into());
             rotate(&world, &process, keys).await

@@ -115,3 +115,46 @@ fn keygen_makes_only_a_new_file_private() {
         assert_eq!(fs::read_to_string(&path).unwrap().len(), content.len() + KEY.len() + 1);
     }
 }
+
+#[test]
+fn printing_the_config_writes_nothing() {
+    let dir = TempDir::new("dry-run");
+    let ring = dir.file("ring");
+    let flags = ["--bind", "127.0.0.1", "--keyring", &ring, "--print-config"];
+    let output = run_to_end(&[&flags[..], &["--key", KEY]].concat());
+    assert!(String::from_utf8(output.stdout).unwrap().contains(&ring));
+    assert_eq!(fs::read_dir(dir.file("")).unwrap().count(), 0);
+
+    assert!(!run_to_end(&flags).status.success());
+}
+
+#[test]
+fn a_changed_key_that_the_keyring_file_would_override_is_refused() {
+    let dir = TempDir::new("changed-key");
+    let ring = dir.file("ring");
+    let start = |key: &str| Agent::start("a", &["--keyring", &ring, "--key", key]);
+    let [second, third, unknown] = [(); 3].map(|()| keygen(&[]));
+    let mut agent = start(KEY);
+    agent.ask(&format!("keys rotate {second}"), "keys");
+    agent.ask(&format!("keys rotate {third}"), "keys");
+    drop(agent);
+
+    let output = run_to_end(&["--bind", "127.0.0.1:0", "--keyring", &ring, "--key", &unknown]);
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(error.contains("delete that file") && error.contains("stolen_key.md"), "{error}");
+
+    // These are recorded, in the history, and held.
+    for known in [KEY, &second, &third] {
+        drop(start(known));
+    }
+    drop(Agent::start("a", &["--keyring", &ring]));
+
+    // Without a record, as after an upgrade, any key starts. It's recorded from then on.
+    fs::remove_file(dir.file("ring.configured")).unwrap();
+    drop(start(&unknown));
+    drop(start(&unknown));
+
+    fs::remove_file(&ring).unwrap();
+    drop(start(&keygen(&[])));
+}

@@ -120,7 +120,7 @@ async fn a_copied_keyring_file_that_ends_a_lockout_is_not_reported_as_failed() {
     for seconds in 0..8 {
         let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(2).await;
         cluster.stop(1).await;
-        cluster.keys(0).rotate().await.unwrap();
+        cluster.keys(0).with_grace(Duration::ZERO).rotate().await.unwrap();
         cluster.start_member(1).await;
         tokio::time::sleep(Duration::from_secs(seconds)).await;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use memberlist_protocol::{ConfigFault, WireFormat};
-use memberlist_security::{Keyring, KeyringError, KeyringFileError, SecretKey};
+use memberlist_security::{Keyring, KeyringError, KeyringFile, KeyringFileError, SecretKey};
 
 use crate::config::Encryption;
 
@@ -103,6 +103,25 @@ impl EncryptionTable {
             (None, Some(join_key)) => Keyring::new(join_key.clone()),
             (None, None) => return Err(EncryptionTableError::NoKeys),
         };
+        Ok(Encryption { join_keys, ..self.with_keyring(keyring) })
+    }
+
+    /// Like [`load`](Self::load), but changes no file.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be used, or if there are no keys.
+    pub fn preview(&self) -> Result<Encryption, EncryptionTableError> {
+        let mut table = self.clone();
+        let has_other_keys =
+            !(self.keys.is_empty() && self.join_keys.is_empty() && self.join_key_file.is_none());
+        match table.keyring_file.take().map(KeyringFile::load) {
+            None => {}
+            Some(Ok(file)) => table.keys = file.keys,
+            Some(Err(KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. }))
+                if has_other_keys => {}
+            Some(Err(error)) => return Err(EncryptionTableError::KeyringFile(error)),
+        }
+        let Encryption { keyring, join_keys, .. } = table.load()?;
         Ok(Encryption { join_keys, ..self.with_keyring(keyring) })
     }
 

@@ -46,6 +46,8 @@ pub(super) const ROTATION: SideFile = SideFile {
 };
 pub(crate) const HISTORY: SideFile =
     SideFile { suffix: ".history", loss: "only other members can report removed keys" };
+pub(crate) const CONFIGURED: SideFile =
+    SideFile { suffix: ".configured", loss: "a changed key in the config goes unnoticed" };
 
 impl SideFile {
     fn beside(&self, file: &Path) -> PathBuf {
@@ -74,7 +76,7 @@ impl SideFile {
 
     /// Replaces the file, or removes it if `text` is empty. Returns `false` on error, which is only
     /// logged because the keys work without this file.
-    pub(super) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) -> bool {
+    pub(crate) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) -> bool {
         let Err(error) = self.replace(keyring_file, text) else { return true };
         let path = self.beside(&KeyringFile::target(keyring_file));
         // Read-only keys come from a secret store, so no rotation depends on this file.
@@ -115,6 +117,10 @@ impl SideFile {
         if is_mounted(keyring_file) {
             return Err(io::Error::other(MOUNTED));
         }
+        self.check_directory(keyring_file)
+    }
+
+    pub(crate) fn check_directory(&self, keyring_file: &Path) -> io::Result<()> {
         durable::check_directory(&self.beside(&KeyringFile::target(keyring_file)))
     }
 }
@@ -122,7 +128,7 @@ impl SideFile {
 /// Removes stale temporary files left by a killed process.
 pub(super) fn remove_leftovers(keyring_file: &Path) {
     let target = KeyringFile::target(keyring_file);
-    for file in [MEMBERS, ROTATION, HISTORY] {
+    for file in [MEMBERS, ROTATION, HISTORY, CONFIGURED] {
         durable::try_remove_leftovers(&file.beside(&target));
     }
 }

@@ -122,7 +122,7 @@ async fn a_full_keyring_is_rotated() {
     let cluster = Cluster::new(Setup::Net);
     let all: Vec<u8> = (1..=63).collect();
     let node = cluster.start(Builder::new(encrypted("node", &all))).await;
-    let (new, _) = keys(&node).rotate().await.unwrap();
+    let (new, _) = keys(&node).forced().rotate().await.unwrap();
     assert_eq!(held(&node), [new]);
 }
 
@@ -218,7 +218,7 @@ async fn a_rotation_reports_dead_members_that_were_reaped() {
     })
     .await;
     assert!(matches!(
-        keys(&nodes[0]).rotate().await,
+        keys(&nodes[0]).rotate_to(key(2)).await,
         Err(memberlist::KeysError::WouldLockOut { .. })
     ));
     let (_, report) = keys(&nodes[0]).forced().rotate().await.unwrap();

@@ -497,9 +497,8 @@ async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup) {
     for i in 0..3 {
         let mut config = encrypted(&format!("n{i}"), &[1]);
         config.protocol.suspicion_mult = 10;
-        if i == 2 {
-            config.encryption = Some(Encryption::from_file(&file, vec![key(1)]).unwrap());
-        }
+        let own_file = if i == 2 { file.clone() } else { parent.path().join(&config.name) };
+        config.encryption = Some(Encryption::from_file(own_file, vec![key(1)]).unwrap());
         nodes.push(cluster.start(Builder::new(config)).await);
     }
     join_all(&nodes).await;
@@ -560,7 +559,8 @@ async fn labels_and_key_rotations_work_together(setup: Setup) {
     let b = cluster.start(with("b", "blue")).await;
     b.join([a.addr().to_string()]).await.unwrap();
     agree(&[&a, &b]).await;
-    let (new, report) = a.keys().unwrap().rotate().await.unwrap();
+    let new = fingerprint(2);
+    let report = a.keys().unwrap().rotate_to(key(2)).await.unwrap();
     assert_eq!(report.failures().count(), 0);
     assert_eq!((held(&a), held(&b)), (vec![new], vec![new]));
     b.send_reliable("a", "under the new key").await.unwrap();

@@ -23,6 +23,8 @@ const NOT_MERGED: usize = 91;
 struct Gate;
 
 impl Delegate for Gate {
+    fn notify_message(&self, _: memberlist::UserMessage) {}
+
     fn admit_alive(&self, node: &Node) -> Result<(), Refusal> {
         if node.addr == addr(NOT_ALIVE) { Err(Refusal("no".into())) } else { Ok(()) }
     }

@@ -14,6 +14,7 @@ mod lengths;
 mod lockouts;
 mod messages;
 mod old_nodes;
+mod refused_rotations;
 mod released_files;
 mod removed_keys;
 mod replacement;

@@ -76,14 +76,17 @@ async fn a_forced_rotation_does_not_resume_a_blocked_one() {
 async fn a_rotation_names_the_keys_that_still_admit_a_given_up_member() {
     let (mut cluster, blocked) = with_blocked_rotation().await;
     cluster.keys(1).give_up(&["n002"]).await.unwrap();
-    // Member 3 still blocks the removal. A repetition adds no further key.
+    // Member 3 still blocks the removal of the only key that it has. A repetition adds no further
+    // key.
+    let first = fingerprint(1);
     for _ in 0..2 {
         let error = cluster.keys(0).rotate().await.unwrap_err().to_string();
         assert!(
-            error.contains(&format!("Key {blocked} still admits the given-up members n002")),
+            error.contains(&format!("Key {first} still admits the given-up members n002")),
             "{error}"
         );
-        assert_eq!(cluster.held(0).len(), 3);
+        assert_eq!(cluster.held(0)[1..], [first]);
+        assert_ne!(cluster.primary(0), blocked);
     }
 
     cluster.crash(0).await;
@@ -91,8 +94,7 @@ async fn a_rotation_names_the_keys_that_still_admit_a_given_up_member() {
     cluster.until_whole().await;
     let (_, report) = cluster.keys(0).with_grace(DAY).rotate().await.unwrap();
     let given_up = vec![NodeId::new("n002").unwrap()];
-    let expected = [(fingerprint(1), given_up.clone()), (blocked, given_up)];
-    assert_eq!(report.still_admit, expected.into());
+    assert_eq!(report.still_admit, [(first, given_up)].into());
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,7 +116,7 @@ async fn a_member_that_has_missed_a_rotation_names_its_stale_file() {
     let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
     sleep(SECOND * 2).await;
     cluster.stop(2).await;
-    cluster.keys(0).rotate().await.unwrap();
+    cluster.keys(0).with_grace(Duration::ZERO).rotate().await.unwrap();
     cluster.start_member(2).await;
     sleep(SECOND * 5).await;
 

@@ -155,9 +155,10 @@ async fn the_old_key_stays_for_a_while() {
 #[tokio::test(start_paused = true)]
 async fn the_key_of_a_cancelled_rotation_is_not_used_again() {
     let (_, nodes, _) = distant_members(FAR, 1, 4, &[1]).await;
+    // The members have no files, so a generated key must be forced.
     let has_begun = || nodes[1..].iter().any(|node| held(node).len() == 2);
     tokio::select! {
-        _ = async { keys(&nodes[0]).rotate().await } => panic!("the rotation ended before it was cancelled"),
+        _ = async { keys(&nodes[0]).forced().rotate().await } => panic!("the rotation ended before it was cancelled"),
         () = until("a member has the new key", has_begun) => {}
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -165,7 +166,7 @@ async fn the_key_of_a_cancelled_rotation_is_not_used_again() {
     let begun = nodes[1..].iter().find_map(|node| held(node).get(1).copied()).unwrap();
     keys(&nodes[1]).rotate_to(key(9)).await.unwrap();
     assert!(nodes.iter().all(|node| held(node) == [fingerprint(9)]));
-    let (again, _) = keys(&nodes[0]).rotate().await.unwrap();
+    let (again, _) = keys(&nodes[0]).forced().rotate().await.unwrap();
     assert_ne!(again, begun);
 }
 
@@ -183,7 +184,7 @@ async fn a_node_that_has_left_is_reported_and_cannot_rotate() {
     }
     let left = || nodes[0].member("n2").is_some_and(|n2| n2.state == NodeState::Left);
     until("n2 has left", left).await;
-    let report = keys(&nodes[0]).rotate_to(key(2)).await.unwrap();
+    let report = keys(&nodes[0]).with_grace(Duration::ZERO).rotate_to(key(2)).await.unwrap();
     let absent: Vec<_> = report.absent.iter().map(|id| id.as_str()).collect();
     assert_eq!(absent, ["n2"]);
     // It is still reported when its record has been reaped.

@@ -63,7 +63,7 @@ async fn a_manual_rotation_leaves_the_other_cluster_whole() {
         pairs.push((seed, node));
     }
 
-    keys(&pairs[0].0).rotate().await.unwrap();
+    keys(&pairs[0].0).rotate_to(key(3)).await.unwrap();
     let (seed, node) = &pairs[1];
     assert_eq!(held(node), [1, 2].map(fingerprint));
     seed.ping(node.name()).await.unwrap();

@@ -84,13 +84,24 @@ async fn a_wrapper_reports_the_bound_address_of_its_transport() {
 }
 
 #[tokio::test]
+async fn keys_protect_nothing_while_plaintext_is_accepted() {
+    let mut config = encrypted("a", &[1]);
+    config.encryption.as_mut().unwrap().verify_incoming = false;
+    let ip = [127, 0, 0, 1];
+    let refused = Memberlist::start(net(&[ANY], ip), config.clone()).await.map(drop);
+    assert!(matches!(refused, Err(StartError::AdmitsPlaintext)), "{refused:?}");
+
+    assert!(starts(net(&[LOOPBACK], ip), config.clone()).await);
+    let tls = TlsConfig::cluster_ca().unwrap().tls("a").unwrap();
+    assert!(starts(tcp(ANY, ip, Some(tls)), config.clone()).await);
+    config.insecure = true;
+    assert!(starts(net(&[ANY], ip), config).await);
+}
+
+#[tokio::test]
 async fn keys_certificates_or_the_opt_out_allow_any_address() {
     let ip = [127, 0, 0, 1];
-    let mut first_step = encrypted("a", &[1]);
-    let encryption = first_step.encryption.as_mut().unwrap();
-    encryption.encrypt_outgoing = false;
-    encryption.verify_incoming = false;
-    for config in [encrypted("a", &[1]), first_step, insecure()] {
+    for config in [encrypted("a", &[1]), insecure()] {
         assert!(starts(net(&[ANY], ip), config).await);
     }
 
