@@ -112,8 +112,10 @@ impl<T: Transport> Memberlist<T> {
     /// A batch is never split between two lists. A slow reader skips versions, but always reaches
     /// the latest one.
     ///
-    /// When a member leaves, an active watch receives its final values before the deletions, unless
-    /// that member's [`leave`](Self::leave) times out first.
+    /// When a member leaves, an active watch receives its final values before the deletions if that
+    /// member can reach this node. Its [`leave`](Self::leave) doesn't wait for a node that is cut
+    /// off, which then gets only the deletions. Use [`send_reliable`](Self::send_reliable) for a
+    /// last message whose delivery you must know.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

@@ -41,6 +41,10 @@ pub enum RequestError {
     /// responded.
     #[error("the request was interrupted before a response arrived: {0}")]
     Interrupted(ExchangeError),
+    /// Another process has won this node's name, so nothing was sent. See
+    /// [`Event::NameLost`](crate::Event::NameLost).
+    #[error("this node has lost its name to another process; stop or rename one of them")]
+    NameLost,
     /// This node was shut down.
     #[error(transparent)]
     Closed(#[from] Closed),

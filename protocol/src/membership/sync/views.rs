@@ -28,7 +28,8 @@ impl Membership {
         }
 
         received.view = Some(view.digest);
-        if !view.ask || !self.uses_delta_sync() {
+        // An answer would vouch for our member state, so a joiner gives none until it has loaded.
+        if !view.ask || !self.uses_delta_sync() || self.is_loading_member_states(self.clock) {
             return;
         }
         let Some(name) = received.sender.clone() else { return };

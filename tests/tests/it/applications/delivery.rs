@@ -2,115 +2,22 @@
 //! virtual time with default settings, on a LAN and over QUIC with WAN delays.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use memberlist::protocol::Finding;
-use memberlist::{Builder, Config, Delegate, LeaveError, Member, Messages};
+use memberlist::{Delegate, LeaveError, Member};
+use memberlist_tests::TestNode;
 use memberlist_tests::cluster::addr;
-use memberlist_tests::transport::Inner;
-use memberlist_tests::{Cluster, TestNode};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::site::{MS, SECOND, Site, read};
 use crate::applications::requests::noise;
-use crate::transports::quic_links;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-
-struct Site {
-    cluster: Cluster,
-    is_wan: bool,
-}
-
-impl Site {
-    fn lan() -> Self {
-        let cluster = Cluster::in_memory(1);
-        quic_links::set_round_trip(&cluster, 2 * MS);
-        Self { cluster, is_wan: false }
-    }
-
-    fn both() -> [Self; 2] {
-        let cluster = quic_links::cluster();
-        quic_links::set_round_trip(&cluster, 150 * MS);
-        [Self::lan(), Self { cluster, is_wan: true }]
-    }
-
-    fn builder(&self, number: usize) -> Builder {
-        let name = format!("n{number}");
-        Builder::new(if self.is_wan { Config::wan(name) } else { Config::lan(name) })
-    }
-
-    async fn start(&self, number: usize, builder: Builder) -> TestNode {
-        if !self.is_wan {
-            return self.cluster.start_at(addr(number), builder).await;
-        }
-        let transport = quic_links::bind(&self.cluster, number);
-        self.cluster.start_over(Inner::Quic(transport), builder).await
-    }
-
-    /// Starts a cluster of three, whose first member has this builder.
-    async fn three(&self, first: Builder) -> [TestNode; 3] {
-        let nodes = [
-            self.start(0, first).await,
-            self.start(1, self.builder(1)).await,
-            self.start(2, self.builder(2)).await,
-        ];
-        for node in &nodes[1..] {
-            node.join(addr(0)).await.unwrap();
-        }
-        sleep(5 * SECOND).await;
-        nodes
-    }
-
-    async fn three_with_inbox(&self) -> ([TestNode; 3], Messages) {
-        let (builder, messages) = self.builder(0).messages();
-        (self.three(builder).await, messages)
-    }
-
-    /// The first member needs `work` for each request, and handles one at a time.
-    async fn three_with_handler(&self, work: Duration) -> [TestNode; 3] {
-        let (builder, mut requests) = self.builder(0).requests();
-        tokio::spawn(async move {
-            while let Some(request) = requests.next().await {
-                sleep(work).await;
-                request.respond("done");
-            }
-        });
-        self.three(builder).await
-    }
-
-    async fn start_with_seeds(&self, number: usize, seeds: &[usize]) -> TestNode {
-        let mut builder = self.builder(number);
-        builder.config().seeds = seeds.iter().map(|seed| addr(*seed).to_string()).collect();
-        self.start(number, builder).await
-    }
-}
-
-#[derive(Default)]
-struct Counts {
-    reliable: AtomicUsize,
-    others: AtomicUsize,
-}
-
-/// Reads and counts messages, taking `work` for each.
-fn read(mut messages: Messages, work: Duration) -> Arc<Counts> {
-    let counts = Arc::<Counts>::default();
-    let shared = Arc::clone(&counts);
-    tokio::spawn(async move {
-        while let Some(message) = messages.next().await {
-            if message.reliable { &shared.reliable } else { &shared.others }.fetch_add(1, Relaxed);
-            sleep(work).await;
-        }
-    });
-    counts
-}
 
 /// Starts a request to the first member at each of these times from now, and returns which succeed.
 async fn ask_at(node: &TestNode, times: Vec<Duration>, timeout: Duration) -> Vec<bool> {
@@ -293,22 +200,6 @@ async fn a_graceful_stop_loses_no_acknowledged_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_waits_for_no_absent_reader_and_for_a_slow_one_only_until_the_limit() {
-    for (is_read, expected) in [(false, 0), (true, 2)] {
-        let site = Site::lan();
-        let (nodes, messages) = site.three_with_inbox().await;
-        try_join_all((0..500).map(|_| nodes[1].send_reliable("n0", "order"))).await.unwrap();
-        let _unread = if is_read { Err(read(messages, 100 * MS)) } else { Ok(messages) };
-        nodes[0].leave(4 * SECOND).await.unwrap();
-
-        let began = Instant::now();
-        nodes[0].shutdown().await;
-        let took = began.elapsed();
-        assert!((SECOND * expected..SECOND * expected + 50 * MS).contains(&took), "{took:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_broadcast_before_the_join_survives_an_immediate_leave() {
     for site in Site::both() {
         let (_nodes, messages) = site.three_with_inbox().await;
@@ -343,6 +234,7 @@ async fn a_leave_reports_broadcasts_that_a_failed_join_has_stranded() {
             let timeout = 60 * SECOND;
             let expected = is_error.then_some(LeaveError::BroadcastsUnsent { unsent: 1, timeout });
             assert_eq!(left.err(), expected, "{seeds:?}, WAN: {}", site.is_wan);
+            assert_eq!(node.leave(timeout).await.err(), expected, "again, {seeds:?}");
             assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use memberlist::memory::LinkConfig;
 use memberlist::security::{KeySize, Keyring, SecretKey};
-use memberlist::{Builder, Config, Encryption, StateBatch, StateWatch};
+use memberlist::{Builder, Config, Encryption, StateBatch, StateWatch, WaitError};
 use memberlist_tests::cluster::{addr, builder};
 use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep, timeout};
@@ -182,7 +182,7 @@ async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_above_the_total_limit_settles_and_is_unhealthy_until_the_maps_fit() {
+async fn a_node_above_the_total_limit_is_unhealthy_until_the_maps_fit() {
     let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
     for number in 0..6 {
@@ -195,7 +195,8 @@ async fn a_node_above_the_total_limit_settles_and_is_unhealthy_until_the_maps_fi
     }
     sleep(20 * SECOND).await;
     for node in &nodes {
-        node.wait_until_settled(5 * SECOND).await.unwrap();
+        let waited = 5 * SECOND;
+        assert_eq!(node.wait_until_settled(waited).await, Err(WaitError::StateMissing { waited }));
         let health = node.health().await.unwrap();
         assert!(!health.is_healthy(), "{health}");
         assert!(health.to_string().contains("`max_member_state_bytes`"), "{health}");
@@ -216,7 +217,7 @@ async fn a_node_above_the_total_limit_settles_and_is_unhealthy_until_the_maps_fi
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles() {
+async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute() {
     let (cluster, nodes) = quiet_cluster(1, 4, 0).await;
     for number in 0..3 {
         let blocked = LinkConfig { streams_ok: false, ..link(1) };
@@ -227,7 +228,8 @@ async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles()
     sleep(60 * SECOND).await;
     let health = nodes[3].health().await.unwrap();
     assert!(!health.is_healthy() && health.to_string().contains("the map of n0"), "{health}");
-    nodes[3].wait_until_settled(5 * SECOND).await.unwrap();
+    let waited = 5 * SECOND;
+    assert_eq!(nodes[3].wait_until_settled(waited).await, Err(WaitError::StateMissing { waited }));
     for node in &nodes[..3] {
         assert!(node.health().await.unwrap().is_healthy());
     }

@@ -182,20 +182,22 @@ async fn packets_carry_messages_to_one_member(setup: Setup) {
 /// others later.
 async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
     const SENT: u64 = 60;
+    // Each message counts as 1 KiB.
+    const KEPT: u64 = 16;
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
-    let (b, mut messages) = node_with_messages(&cluster, "b", 4).await;
+    let (b, mut messages) = node_with_messages(&cluster, "b", 1).await;
     a.join([b.addr().to_string()]).await.unwrap();
     for i in 0..SENT {
-        a.send("b", i.to_string()).await.unwrap();
+        a.send("b", format!("{i:768}")).await.unwrap();
     }
-    until("the other messages are dropped", || b.drops().messages == SENT - 4).await;
+    until("the other messages are dropped", || b.drops().messages == SENT - KEPT).await;
     // Packets have no order.
     let mut kept = std::collections::BTreeSet::new();
-    for _ in 0..4 {
+    for _ in 0..KEPT {
         assert!(kept.insert(next(&mut messages).await.payload));
     }
     a.send("b", "again").await.unwrap();
     assert_eq!(next(&mut messages).await.payload, "again");
-    assert_eq!(b.drops().messages, SENT - 4);
+    assert_eq!(b.drops().messages, SENT - KEPT);
 }
