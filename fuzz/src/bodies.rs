@@ -98,7 +98,7 @@ pub fn key_seeds() -> Vec<Vec<u8>> {
         KeyResult::NotSaved("disk full".to_owned()),
     ];
     let question = status::Question { to: Some(id("b")), lacks_key: Some((id("a"), samples::V6)) };
-    let answer = status::Status { name: id("b"), is_saved: true, keys, failed: vec![id("c")] };
+    let answer = status::Status { name: id("b"), is_saved: true, saw_leave: true, keys, failed: vec![id("c")] };
 
     let mut seeds = vec![(0, asking.greeting()), (0, question.encode()), (0, answer.encode())];
     seeds.push(answering.challenge());

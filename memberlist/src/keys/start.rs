@@ -49,12 +49,14 @@ impl Encryption {
         let has_record = !known.is_empty();
         known.extend(self.keyring.list().iter().map(|key| key.fingerprint));
         known.extend(history.records.iter().map(|(key, _)| *key));
-        if has_record && configured.iter().all(|key| !known.contains(&key.fingerprint())) {
+
+        // Recording an unknown key would let it replace its neighbours at the next start.
+        let accepted = configured.iter().map(SecretKey::fingerprint);
+        let accepted = accepted.filter(|key| !has_record || known.contains(key));
+        let lines = String::from_iter(accepted.map(|key| format!("{key}\n")));
+        if lines.is_empty() {
             return false;
         }
-
-        let lines =
-            String::from_iter(configured.iter().map(|key| format!("{}\n", key.fingerprint())));
         if lines != recorded {
             file.write(path, &lines, &RateLimit::default());
         }

@@ -54,6 +54,8 @@ pub struct Status {
     pub name: NodeId,
     /// Whether its keys are saved in a keyring file.
     pub is_saved: bool,
+    /// Whether it knows of a member that left within `reconnect_timeout`.
+    pub saw_leave: bool,
     /// Its keys, the primary first.
     pub keys: Vec<HeldKey>,
     /// The members that it lists as failed. Only the first 256 are sent.
@@ -63,7 +65,8 @@ pub struct Status {
 impl Status {
     /// Encodes the response body.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = vec![u8::from(self.is_saved), self.keys.len() as u8];
+        let flags = u8::from(self.is_saved) | u8::from(self.saw_leave) << 1;
+        let mut body = vec![flags, self.keys.len() as u8];
         write_keys(&self.keys, &mut body);
         self.name.write(&mut body);
         self.failed.iter().take(MAX_FAILED).for_each(|name| name.write(&mut body));
@@ -79,7 +82,13 @@ impl Status {
         while !rest.is_empty() && failed.len() < MAX_FAILED {
             failed.push(NodeId::read(&mut rest)?);
         }
-        Some(Self { name, is_saved: flags & 1 != 0, keys: read_keys(keys)?, failed })
+        Some(Self {
+            name,
+            is_saved: flags & 1 != 0,
+            saw_leave: flags & 2 != 0,
+            keys: read_keys(keys)?,
+            failed,
+        })
     }
 }
 
@@ -102,7 +111,13 @@ mod tests {
         }
         let keys =
             vec![HeldKey { id: [1; 8], len: 32, primary: true, retired: false, revision: 7 }];
-        let status = Status { name: name.clone(), is_saved: true, keys, failed: vec![name] };
+        let status = Status {
+            name: name.clone(),
+            is_saved: true,
+            saw_leave: true,
+            keys,
+            failed: vec![name],
+        };
         let body = status.encode();
         for len in 0..=body.len() {
             assert_eq!(Status::decode(&body[..len]) == Some(status.clone()), len == body.len());

@@ -139,6 +139,8 @@ fn a_changed_key_that_the_keyring_file_would_override_is_refused() {
     agent.ask(&format!("keys rotate {third}"), "keys");
     drop(agent);
 
+    // Listing the new key next to the old one doesn't install it either.
+    drop(Agent::start("a", &["--keyring", &ring, "--key", &unknown, "--key", KEY]));
     let output = run_to_end(&["--bind", "127.0.0.1:0", "--keyring", &ring, "--key", &unknown]);
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{error}");

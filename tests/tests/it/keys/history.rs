@@ -244,7 +244,7 @@ async fn a_member_that_left_while_another_was_down_blocks_no_rotation() {
     cluster.stop(3).await;
     cluster.start_member(2).await;
     sleep(MINUTE).await;
-    cluster.keys(2).rotate().await.unwrap();
+    cluster.keys(2).with_grace(Duration::ZERO).rotate().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -86,7 +86,13 @@ fn accepted_answers_survive_a_round_trip() {
 fn accepted_status_messages_survive_a_round_trip() {
     let lacks_key = Some((name(), "[fd00::1]:7946".parse().unwrap()));
     check(&Question { to: Some(name()), lacks_key }, Question::encode, Question::decode);
-    let status = Status { name: name(), is_saved: true, keys: vec![KEY], failed: vec![name()] };
+    let status = Status {
+        name: name(),
+        is_saved: true,
+        saw_leave: false,
+        keys: vec![KEY],
+        failed: vec![name()],
+    };
     check(&status, Status::encode, Status::decode);
 }
 
@@ -99,7 +105,8 @@ fn a_list_with_more_keys_than_a_keyring_holds_is_rejected() {
         let (status, body) = answering.answer(&KeyResult::Done(keys.clone()));
         assert_eq!(asking.read_answer(status, &body).is_ok(), is_valid, "{count} keys");
 
-        let status = Status { name: name(), is_saved: true, keys, failed: Vec::new() };
+        let status =
+            Status { name: name(), is_saved: true, saw_leave: false, keys, failed: Vec::new() };
         assert_eq!(Status::decode(&status.encode()).is_some(), is_valid, "{count} keys");
     }
 }
@@ -107,7 +114,8 @@ fn a_list_with_more_keys_than_a_keyring_holds_is_rejected() {
 #[test]
 fn a_status_is_read_up_to_its_limit_of_failed_members() {
     let mut body =
-        Status { name: name(), is_saved: true, keys: vec![KEY], failed: vec![] }.encode();
+        Status { name: name(), is_saved: true, saw_leave: false, keys: vec![KEY], failed: vec![] }
+            .encode();
     for _ in 0..300 {
         name().write(&mut body);
     }

@@ -46,6 +46,18 @@ async fn a_member_that_has_left_needs_a_choice_of_grace() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_joined_after_the_leave_needs_that_choice_too() {
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
+    cluster.stop(2).await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    cluster.start_member(3).await;
+    cluster.until_whole().await;
+    let refusal = KeysError::NeedsGrace(Vec::new());
+    assert_eq!(cluster.keys(3).rotate().await.unwrap_err(), refusal);
+    assert_eq!(cluster.keys(3).rotate_to(key(2)).await.unwrap_err(), refusal);
+}
+
+#[tokio::test(start_paused = true)]
 async fn with_a_join_key_nobody_is_locked_out() {
     let cluster = Cluster::in_memory(1)
         .with_keyring_files(|config| config.encryption = Some(Encryption::from_join_key(key(9))));
