@@ -67,3 +67,27 @@ async fn a_process_that_lost_its_name_sends_nothing_until_it_has_it_again() {
         loser.send_reliable("n0", "write").await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_urgent_broadcast_is_not_queued_before_the_value_that_it_replaces() {
+    let relations: [fn() -> Relation<_>; 2] =
+        [|| Relation::Named("x".into()), || Relation::Invalidating(Box::new(|_| true))];
+    for relation in relations {
+        let (nodes, _messages) = Site::lan().three_with_inbox().await;
+        let mut bulk = JoinSet::new();
+        for node in vec![nodes[1].clone(); 1500] {
+            bulk.spawn(async move { node.broadcast(vec![0; 1000]).await });
+        }
+
+        let mut writers = JoinSet::new();
+        for (value, priority) in [("old", Priority::Low), ("new", Priority::High)] {
+            sleep(SECOND / 10).await;
+            let node = nodes[1].clone();
+            writers.spawn(async move {
+                node.broadcast_with(value, relation(), priority).await.unwrap();
+                value
+            });
+        }
+        assert_eq!(writers.join_all().await, ["old", "new"]);
+    }
+}

@@ -36,9 +36,14 @@ async fn a_node_that_cannot_load_the_maps_says_so() {
     let node = site.start(3, site.builder(3)).await;
     node.join(addr(0)).await.unwrap();
     set_links(&site, 3, LinkConfig { streams_ok: false, ..LinkConfig::default() });
-    for waited in [5 * SECOND, 60 * SECOND] {
-        assert_eq!(node.wait_until_settled(waited).await, Err(WaitError::StateMissing { waited }));
-    }
+    // The manual's start loop goes on after this error, as it must while maps are still loading.
+    let waited = 5 * SECOND;
+    assert_eq!(
+        node.wait_until_settled(waited).await,
+        Err(WaitError::Unsettled { found: 4, waited })
+    );
+    let waited = 60 * SECOND;
+    assert_eq!(node.wait_until_settled(waited).await, Err(WaitError::StateMissing { waited }));
 
     set_links(&site, 3, LinkConfig::default());
     node.wait_until_settled(60 * SECOND).await.unwrap();
