@@ -1,69 +1,104 @@
 //! Orders the calls that wait for the broadcast rate limit.
 //!
-//! Higher priorities go first, except that a call never overtakes one that it could replace.
-//! Otherwise the older value would be queued last, and replace the newer one.
+//! Each priority has a line, and higher ones go first. If a call would overtake one that it
+//! replaces or that replaces it, it joins that call's line instead. Otherwise the older value would
+//! be queued last, and win.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use memberlist_protocol::{Priority, Relation};
 use memberlist_transport::lock;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// The name of broadcasts that can replace each other, or `None` for the invalidating ones.
-type Group = Option<Arc<str>>;
+/// What a waiting broadcast replaces.
+enum Replaces {
+    Name(Arc<str>),
+    Matches { predicate: Arc<dyn Fn(&[u8]) -> bool + Send + Sync>, own: Bytes },
+}
 
+impl Replaces {
+    /// Also returns `relation`, which now shares its predicate.
+    fn of(relation: Relation<Arc<str>>, payload: &Bytes) -> (Option<Self>, Relation<Arc<str>>) {
+        match relation {
+            Relation::Unique => (None, relation),
+            Relation::Named(ref name) => (Some(Self::Name(Arc::clone(name))), relation),
+            Relation::Invalidating(predicate) => {
+                let shared = Arc::from(predicate);
+                let this = Self::Matches { predicate: Arc::clone(&shared), own: payload.clone() };
+                (Some(this), Relation::Invalidating(Box::new(move |queued| shared(queued))))
+            }
+        }
+    }
+
+    fn conflicts_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Name(name), Self::Name(other)) => name == other,
+            (Self::Matches { predicate, own }, Self::Matches { predicate: theirs, own: other }) => {
+                predicate(other) || theirs(own)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Both arrays have the highest priority first.
 #[derive(Default)]
 pub(crate) struct BroadcastTurns {
-    /// One for each priority, highest first.
-    priorities: [Mutex<()>; 3],
-    /// Only has the groups with a running call.
-    groups: std::sync::Mutex<HashMap<Group, Arc<Mutex<()>>>>,
+    lines: [Mutex<()>; 3],
+    /// The calls in each line that can replace others, by a number that grows within the line.
+    waiting: std::sync::Mutex<[BTreeMap<u64, Replaces>; 3]>,
 }
 
 impl BroadcastTurns {
-    /// Returns the line in which a broadcast must wait for earlier ones that it could replace.
-    pub(super) fn line_of(&self, relation: &Relation<Arc<str>>) -> Option<Line<'_>> {
-        let group = match relation {
-            Relation::Unique => return None,
-            Relation::Named(name) => Some(Arc::clone(name)),
-            Relation::Invalidating(_) => None,
-        };
-        let turn = Arc::clone(lock(&self.groups).entry(group.clone()).or_default());
-        Some(Line { turns: self, group, turn: Some(turn) })
+    /// Picks the line for a call, and hands `relation` back.
+    pub(super) fn enter(
+        &self,
+        payload: &Bytes,
+        relation: Relation<Arc<str>>,
+        priority: Priority,
+    ) -> (Place<'_>, Relation<Arc<str>>) {
+        let mut place = Place { turns: self, line: priority as usize, number: None };
+        let (replaces, relation) = Replaces::of(relation, payload);
+        if let Some(replaces) = replaces {
+            let mut waiting = lock(&self.waiting);
+            let has_conflict =
+                |line: &usize| waiting[*line].values().any(|other| replaces.conflicts_with(other));
+            place.line = (place.line + 1..waiting.len()).rfind(has_conflict).unwrap_or(place.line);
+
+            let line = &mut waiting[place.line];
+            let number = line.last_key_value().map_or(0, |(last, _)| last + 1);
+            line.insert(number, replaces);
+            place.number = Some(number);
+        }
+        (place, relation)
+    }
+}
+
+/// A call's place in a line.
+pub(super) struct Place<'a> {
+    turns: &'a BroadcastTurns,
+    line: usize,
+    number: Option<u64>,
+}
+
+impl Place<'_> {
+    pub(super) async fn wait_for_turn(&self) -> MutexGuard<'_, ()> {
+        self.turns.lines[self.line].lock().await
     }
 
-    pub(super) async fn take(&self, priority: Priority) -> MutexGuard<'_, ()> {
-        self.priorities[priority as usize].lock().await
-    }
-
-    pub(super) async fn yield_to_higher(&self, priority: Priority) {
-        for higher in &self.priorities[..priority as usize] {
+    pub(super) async fn yield_to_higher(&self) {
+        for higher in &self.turns.lines[..self.line] {
             drop(higher.lock().await);
         }
     }
 }
 
-/// A call's place in a group. The last one to drop removes the group.
-pub(super) struct Line<'a> {
-    turns: &'a BroadcastTurns,
-    group: Group,
-    /// Only `None` while this is dropped.
-    turn: Option<Arc<Mutex<()>>>,
-}
-
-impl Line<'_> {
-    pub(super) async fn take(&self) -> Option<MutexGuard<'_, ()>> {
-        Some(self.turn.as_ref()?.lock().await)
-    }
-}
-
-impl Drop for Line<'_> {
+impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut groups = lock(&self.turns.groups);
-        // Release our reference under the lock, so that the last of two concurrent drops sees it.
-        if self.turn.take().is_some_and(|turn| Arc::strong_count(&turn) == 2) {
-            groups.remove(&self.group);
+        if let Some(number) = self.number {
+            lock(&self.turns.waiting)[self.line].remove(&number);
         }
     }
 }
@@ -73,12 +108,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_forgotten_with_its_last_call() {
-        let turns = BroadcastTurns::default();
-        let [first, second] = [(); 2].map(|()| turns.line_of(&Relation::Named("x".into())));
-        drop(first);
-        assert_eq!(lock(&turns.groups).len(), 1);
-        drop(second);
-        assert!(lock(&turns.groups).is_empty());
+    fn only_a_call_that_conflicts_with_a_waiting_one_loses_its_priority() {
+        let relations: [fn(&'static str) -> Relation<Arc<str>>; 2] = [
+            |key| Relation::Named(key.into()),
+            |key| Relation::Invalidating(Box::new(move |queued| queued == key.as_bytes())),
+        ];
+        for relation in relations {
+            let turns = BroadcastTurns::default();
+            let enter = |key, priority| turns.enter(&Bytes::from(key), relation(key), priority).0;
+            let waiting = enter("a", Priority::Low);
+            assert_eq!(enter("a", Priority::High).line, Priority::Low as usize);
+            assert_eq!(enter("b", Priority::High).line, Priority::High as usize);
+            drop(waiting);
+            assert_eq!(enter("a", Priority::High).line, Priority::High as usize);
+        }
     }
 }

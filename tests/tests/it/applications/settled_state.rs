@@ -67,3 +67,16 @@ async fn a_seed_that_is_still_loading_confirms_nothing() {
     let results = join_all(waits).await;
     assert!(results.iter().all(|result| result.as_ref().unwrap().0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_map_of_an_old_cluster_does_not_count_as_stalled_at_once() {
+    let site = Site::lan();
+    let nodes = site.three(site.builder(0)).await;
+    sleep(300 * SECOND).await;
+    set_links(&site, 2, LinkConfig { streams_ok: false, ..LinkConfig::default() });
+    nodes[0].set_state("ready", vec![7; 2000]).await.unwrap();
+    sleep(3 * SECOND).await;
+    let waited = 5 * SECOND;
+    let unsettled = WaitError::Unsettled { found: 3, waited };
+    assert_eq!(nodes[2].wait_until_settled(waited).await, Err(unsettled));
+}
