@@ -25,7 +25,7 @@ pub fn check_offer(body: &[u8]) -> bool {
 pub fn sample_offer() -> Vec<u8> {
     let key = |len| SecretKey::from_bytes(&vec![7; len]).expect("this is the size of a key");
     let history = "primary 0000000000000001 60 1000\nkey 0000000000000002 1 9 expiring 30\n\
-        offers\njoin 0000000000000003\nretired-seed 63\ngiven-up 61 0000000000000002\n";
+        join 0000000000000003\nretired-seed 63\ngiven-up 61 0000000000000002\n";
     let from = "seed".parse().expect("this is a valid name");
     Offer { from, keys: [16, 24, 32].map(key).into(), summary: Summary::parse(history) }.encode()
 }

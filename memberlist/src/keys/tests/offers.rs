@@ -74,8 +74,7 @@ async fn a_replayed_offer_installs_no_key() {
 
 #[tokio::test]
 async fn a_malformed_offer_installs_none_of_its_keys() {
-    // The history at the end is optional.
-    let valid = offer_of(&[2, 3]).strip_suffix(b"offers\n").unwrap().to_vec();
+    let valid = offer_of(&[2, 3]).to_vec();
     let truncated = (0..valid.len()).map(|len| valid[..len].to_vec());
     let mut odd_key = valid.clone();
     odd_key[valid.len() - 33] = 31;

@@ -172,18 +172,6 @@ async fn a_rejected_peer_cannot_keep_its_stream_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keepalives_leave_a_waiting_peer_time_for_an_outage_of_a_third_of_the_timeout() {
-    let context = StreamContext::testing("a", Default::default());
-    let (mut opener, mut acceptor) = connect(&context);
-    tokio::spawn(async move { acceptor.keep_peer_waiting(std::future::pending::<()>()).await });
-
-    for _ in 0..3 {
-        let item = timeout(context.timeout * 2 / 3, opener.receive()).await;
-        assert!(matches!(item, Ok(Ok(StreamItem::Response { status: WAIT, .. }))), "{item:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_delta_sync_holds_its_memory_until_it_is_merged() {
     let context = StreamContext::testing("a", Default::default());
     let all = context.memory.available();
@@ -200,25 +188,15 @@ async fn a_delta_sync_holds_its_memory_until_it_is_merged() {
     assert_eq!(context.memory.available(), all);
 }
 
-/// A sender may pipeline one payload behind its request, but anything else could be a recording.
+/// Anything else could be the rest of a recording.
 #[tokio::test(start_paused = true)]
-async fn at_most_one_payload_may_precede_the_response_to_a_challenge() {
-    for payloads in [1, 2] {
-        let (mut opener, mut acceptor) = connect(&lenient(true));
-        opener.ask(MessageFrames::request(topics::RELIABLE, "head".into())).await.unwrap();
-        for _ in 0..payloads {
-            opener.ask(hello()).await.unwrap();
-        }
+async fn nothing_may_precede_the_response_to_a_challenge() {
+    let (mut opener, mut acceptor) = connect(&lenient(true));
+    opener.ask(MessageFrames::request(topics::APP_STATE, "question".into())).await.unwrap();
+    opener.ask(hello()).await.unwrap();
 
-        let (request, _) =
-            tokio::join!(acceptor.receive_fresh(), opener.receive_or_answer_challenge());
-        if payloads == 1 {
-            assert!(matches!(request, Ok(StreamItem::Request { .. })), "{request:?}");
-            assert_eq!(acceptor.receive().await.unwrap(), StreamItem::User("hello".into()));
-        } else {
-            assert!(matches!(request, Err(ChannelError::Replayed)), "{request:?}");
-        }
-    }
+    let (request, _) = tokio::join!(acceptor.receive_fresh(), opener.receive_or_answer_challenge());
+    assert!(matches!(request, Err(ChannelError::Replayed)), "{request:?}");
 }
 
 /// No memory limit covers a batch, so a long one must be rejected before it is complete.

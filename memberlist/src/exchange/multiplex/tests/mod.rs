@@ -380,3 +380,25 @@ async fn a_stream_may_have_one_waiting_message_when_the_quota_is_used_up() {
     let receipts = entries(batch);
     assert_eq!(receipts, [Entry::Receipt(0, ACCEPTED), Entry::Receipt(2, NO_ROOM)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_origin_of_a_message_is_the_verified_name() {
+    let mut client = ScriptedClient::connect_as(Some("c")).await;
+    client.send(&[message(0, 1, &Bytes::new())]).await;
+    assert_eq!(client.messages.next().await.unwrap().origin.unwrap(), "c");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_opening_for_another_node_or_after_the_shutdown_is_rejected() {
+    let server = Arc::new(Shared::testing("b", ()));
+    let calls = CallServer::new(Arc::clone(&server), Inbox::new(1).0, 4);
+    let peer = Peer { addr: ([10, 0, 0, 1], 7946).into(), name: None };
+    let admits = |to: &str| {
+        let [from, to] = ["a", to].map(|name| name.parse().unwrap());
+        let opening = Opening { is_extra: false, from, to, has_copy: false, stamp: None };
+        calls.admit(&opening.encode(), &peer).is_ok()
+    };
+    assert!(admits("b") && !admits("c"));
+    server.reliable.close();
+    assert!(!admits("b"));
+}
