@@ -1,5 +1,5 @@
-//! The keyring and the files beside it, as the agents of 0.1.3 (commit df040a06), 0.1.4 (2a68290d)
-//! and 0.1.5 (ef481297) have written them.
+//! The keyring and the files beside it, as the agents of 0.1.3 (commit df040a06), 0.1.4 (2a68290d),
+//! 0.1.5 (ef481297), 0.1.9 (1f1fa400) and 0.2.0 (dfbe341c) have written them.
 //!
 //! Each cluster of three members had rotated from key 1 to key 2. Member 2 then failed, and the
 //! others rotated to key 3 with a grace period of 100 years.
@@ -27,6 +27,16 @@ async fn each_file_of_0_1_4_keeps_its_meaning() {
 #[tokio::test(start_paused = true)]
 async fn each_file_of_0_1_5_keeps_its_meaning() {
     check_files_of("0.1.5").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_file_of_0_1_9_keeps_its_meaning() {
+    check_files_of("0.1.9").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_file_of_0_2_0_keeps_its_meaning() {
+    check_files_of("0.2.0").await;
 }
 
 async fn check_files_of(release: &str) {
