@@ -1,7 +1,7 @@
 //! A test of three hosts under the network simulator `turmoil`, with a partition.
 //!
 //! The nodes gossip over turmoil's TCP, so its faults affect them and the application's own
-//! connections alike. The test cuts off one host, and then repairs the network. It runs in virtual
+//! connections alike. The test cuts off one host, and then heals the network. It runs in virtual
 //! time, and a seed decides the whole run.
 //!
 //! ```text

@@ -77,7 +77,7 @@ use crate::cli::settings::Settings;
 use crate::control::server::Socket;
 use crate::control::{Stop, stdin};
 use crate::http::{Http, Server};
-use crate::node::events::{report_early_key, report_events, report_messages};
+use crate::node::events::{report_events, report_messages, report_startup_key};
 use crate::node::log::{LogLevel, print_error, start_logging};
 use crate::node::signals::Signals;
 use crate::node::tls::Reloader;
@@ -186,7 +186,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     let page = http.map(serve).transpose()?;
 
     let events = node.subscribe();
-    report_early_key(&node, first_key, &output).await;
+    report_startup_key(&node, first_key, &output).await;
     let reporters =
         [tokio::spawn(report_events(events, node.name().to_owned(), output.clone())), messages];
     if let Some(reloader) = &reloader {

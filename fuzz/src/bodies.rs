@@ -124,7 +124,7 @@ pub fn check_user_state(body: &[u8]) -> bool {
 pub fn user_state_seeds() -> Vec<Vec<u8>> {
     let own = user_state::Digest::of(b"state");
     let question = user_state::Question { from: id("a"), to: id("b"), own, held: None };
-    vec![question.encode(), user_state::Answer { wanted: true, follows: true, own }.encode()]
+    vec![question.encode(), user_state::Answer { wanted: true, follows: true, own, accepts_repair: true }.encode()]
 }
 
 /// Checks that an extension field stays unchanged, and reads its values.

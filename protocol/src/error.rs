@@ -46,7 +46,7 @@ impl std::error::Error for ConfigError {}
 #[non_exhaustive]
 pub enum ReconfigureError {
     /// The settings are invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Config(#[from] ConfigError),
     /// Some of the changed settings need a restart.
     #[error("these settings need a restart: {}", fields.join(", "))]

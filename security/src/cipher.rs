@@ -469,7 +469,7 @@ mod tests {
     }
 
     /// Creates an authentic version 0 message with the given padded content.
-    fn claimed_v0(keyring: &Keyring, padded: &[u8]) -> Vec<u8> {
+    fn as_version_0(keyring: &Keyring, padded: &[u8]) -> Vec<u8> {
         let mut message = sealed(keyring, Version::V1, b"", padded);
         message[0] = 0;
         message
@@ -490,7 +490,7 @@ mod tests {
             (with_end(32, &[16; 16]), 16),
         ];
         for (padded, len) in good {
-            let mut message = claimed_v0(&keyring, &padded);
+            let mut message = as_version_0(&keyring, &padded);
             assert_eq!(open(&keyring, b"", &mut message, true).unwrap(), &padded[..len]);
         }
         let bad = [
@@ -508,7 +508,7 @@ mod tests {
             with_end(31, &[15; 15]),
         ];
         for padded in bad {
-            let mut message = claimed_v0(&keyring, &padded);
+            let mut message = as_version_0(&keyring, &padded);
             let given = message.clone();
             assert_eq!(open(&keyring, b"", &mut message, true), Err(OpenError::BadPadding));
             assert_eq!(message, given, "{padded:?}");
@@ -608,7 +608,7 @@ mod tests {
         #[test]
         fn arbitrary_padding_causes_no_panic(padded in vec(0..20u8, 0..70)) {
             let keyring = ring(KeySize::Bits256);
-            let mut message = claimed_v0(&keyring, &padded);
+            let mut message = as_version_0(&keyring, &padded);
             let given = message.clone();
             let opened = open(&keyring, b"", &mut message, true).map(|content| content.to_vec());
             match opened {

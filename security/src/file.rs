@@ -35,7 +35,6 @@ pub enum KeyringFileError {
         /// The path of the file.
         path: PathBuf,
         /// The underlying I/O error.
-        #[source]
         error: io::Error,
     },
     /// The file is too large to be a keyring.
@@ -86,7 +85,6 @@ pub enum KeyringFileError {
         /// The key's 0-based index. The error message counts from 1.
         index: usize,
         /// Why the key is invalid.
-        #[source]
         error: KeyError,
     },
     /// The file cannot be written. The old file is unchanged.
@@ -95,7 +93,6 @@ pub enum KeyringFileError {
         /// The path of the file.
         path: PathBuf,
         /// The underlying I/O error.
-        #[source]
         error: io::Error,
     },
 }

@@ -12,7 +12,7 @@ pub enum StartError {
     Memberlist(#[from] memberlist::StartError),
     /// The system's random number generator failed.
     #[error("the system returned no random numbers: {0}")]
-    Randomness(#[from] rand::rngs::SysError),
+    Randomness(rand::rngs::SysError),
     /// The snapshot file cannot be read or written.
     #[error("the snapshot {path} cannot be used: {error}")]
     Snapshot {
@@ -22,6 +22,8 @@ pub enum StartError {
         error: io::Error,
     },
 }
+
+memberlist::transport::from_cause!(StartError::Randomness(rand::rngs::SysError));
 
 impl StartError {
     pub(crate) fn of_snapshot(path: &Path, error: io::Error) -> Self {

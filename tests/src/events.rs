@@ -92,7 +92,7 @@ fn text(event: &Event) -> Option<String> {
 ///
 /// # Panics
 /// If an event is impossible in the state that the earlier ones lead to.
-pub fn replay(events: &[Event]) -> BTreeMap<String, NodeState> {
+pub fn apply_all(events: &[Event]) -> BTreeMap<String, NodeState> {
     assert!(matches!(events.first(), Some(Event::Snapshot { missed: 0, .. })), "{events:?}");
     let mut states = BTreeMap::new();
     for (i, event) in events.iter().enumerate() {

@@ -46,7 +46,7 @@ pub enum BindError {
         /// The address to bind.
         addr: SocketAddr,
         /// The underlying I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// Port 0 was requested, but every port tried was already in use for one of the protocols or
     /// addresses.
@@ -63,5 +63,5 @@ pub enum BindError {
     /// Failed to list the network interfaces while choosing the address to advertise for a
     /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
-    Interfaces(#[source] io::Error),
+    Interfaces(io::Error),
 }

@@ -43,12 +43,12 @@ pub enum BindError {
         /// The address to bind.
         addr: SocketAddr,
         /// The underlying I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// Failed to list the network interfaces while choosing the address to advertise for a
     /// wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
-    Interfaces(#[source] io::Error),
+    Interfaces(io::Error),
     /// A `StreamTransport`'s advertised address is a wildcard or multicast address, or has port 0.
     #[error(
         "advertise_addr {addr} doesn't identify a single node; set a specific IP address and port"

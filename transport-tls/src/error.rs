@@ -15,7 +15,7 @@ pub enum TlsError {
         /// The file.
         path: PathBuf,
         /// The underlying I/O error.
-        source: std::io::Error,
+        r#source: std::io::Error,
     },
     /// The text is not valid PEM.
     #[error("{what} is not PEM: {why}")]
@@ -64,7 +64,7 @@ pub enum TlsError {
         /// Which input failed, as in [`NotPem`](Self::NotPem).
         what: String,
         /// The underlying rustls error.
-        source: rustls::Error,
+        r#source: rustls::Error,
     },
     /// The certificate and key don't match, or are malformed.
     #[error("{what} are unusable: {why}", why = describe(source))]
@@ -72,11 +72,11 @@ pub enum TlsError {
         /// `"the certificate and the key"`, or the paths of the files.
         what: String,
         /// The underlying rustls error.
-        source: rustls::Error,
+        r#source: rustls::Error,
     },
     /// The CAs cannot be used to verify peers.
     #[error("the CAs cannot verify peers: {0}")]
-    Verifier(#[from] rustls::server::VerifierBuilderError),
+    Verifier(rustls::server::VerifierBuilderError),
     /// Name binding is on, but this node's certificate lacks a DNS name.
     #[error(
         "names are bound to certificates, but this node's certificate has no DNS name; its first \
@@ -97,7 +97,7 @@ pub enum TlsError {
     /// The crypto provider lacks QUIC's initial cipher suite, TLS 1.3 with AES-128-GCM.
     #[cfg(feature = "quic")]
     #[error("QUIC needs TLS 1.3 with AES-128-GCM: {0}")]
-    NotForQuic(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
+    NotForQuic(quinn::crypto::rustls::NoInitialCipherSuite),
     /// Either the new certificate or one of its issuers has expired, so every peer would reject it,
     /// or all CAs have expired, so this node would reject every peer.
     #[error("{what} has expired")]
@@ -108,11 +108,11 @@ pub enum TlsError {
     },
     /// The rustls configurations lack TLS 1.3, which QUIC requires.
     #[error("QUIC needs TLS 1.3: {0}")]
-    OldTls(#[source] rustls::Error),
+    OldTls(rustls::Error),
     /// A certificate could not be created.
     #[cfg(feature = "dev-certs")]
     #[error("could not create a certificate: {0}")]
-    Make(#[from] rcgen::Error),
+    Make(rcgen::Error),
     /// A certificate, key or revocation list is in an unsupported form.
     #[error("{what} cannot be used: {why}")]
     Unsupported {
@@ -159,6 +159,14 @@ pub enum TlsError {
         peers: Vec<String>,
     },
 }
+
+memberlist_transport::from_cause!(TlsError::Verifier(rustls::server::VerifierBuilderError));
+#[cfg(feature = "quic")]
+memberlist_transport::from_cause!(TlsError::NotForQuic(
+    quinn::crypto::rustls::NoInitialCipherSuite
+));
+#[cfg(feature = "dev-certs")]
+memberlist_transport::from_cause!(TlsError::Make(rcgen::Error));
 
 /// Describes an error in this node's own certificate or key.
 pub(crate) fn describe(error: &rustls::Error) -> String {

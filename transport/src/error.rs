@@ -27,7 +27,7 @@ pub enum SendError {
         /// The destination.
         to: SocketAddr,
         /// The underlying OS or connection error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// The transport was closed.
     #[error("the transport is closed")]
@@ -43,7 +43,7 @@ pub enum RecvError {
     Closed,
     /// A temporary error, such as running out of file descriptors. The call can be retried.
     #[error("receive failed: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
 }
 
 /// An error opening a stream.
@@ -64,7 +64,7 @@ pub enum OpenError {
         /// The peer's address.
         to: SocketAddr,
         /// The underlying OS or connection error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// The transport was closed.
     #[error("the transport is closed")]
@@ -85,3 +85,19 @@ impl HandshakeRejection {
         error.get_ref().is_some_and(|cause| cause.is::<Self>())
     }
 }
+
+/// Implements `From` for a variant that prints its cause. thiserror's `#[from]` would also return
+/// the cause from `source()`, and reports would show it twice.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! from_cause {
+    ($error:ident::$variant:ident($cause:ty)) => {
+        impl From<$cause> for $error {
+            fn from(cause: $cause) -> Self {
+                Self::$variant(cause)
+            }
+        }
+    };
+}
+
+from_cause!(RecvError::Io(io::Error));

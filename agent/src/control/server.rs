@@ -222,8 +222,8 @@ mod unix {
             return Ok(());
         }
         let is_cut = command.pop_if(|last| *last == b'\n').is_none();
-        let has_stopped_early = is_cut && read.get_ref().limit() > 0;
-        let command = if has_stopped_early { Line::Unfinished } else { Line::new(command, is_cut) };
+        let is_unfinished = is_cut && read.get_ref().limit() > 0;
+        let command = if is_unfinished { Line::Unfinished } else { Line::new(command, is_cut) };
         let subscription = Subscription::of(&command);
         let is_watch = matches!(subscription, Some(Subscription::Watch(_)));
         let capacity = if is_watch { WATCH_QUEUE } else { QUEUE };

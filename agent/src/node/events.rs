@@ -39,7 +39,7 @@ pub(crate) async fn report_events(mut events: Subscription, own: String, output:
 
 /// Reports the primary key if it is no longer the first one. A join can change it before the agent
 /// has subscribed.
-pub(crate) async fn report_early_key(
+pub(crate) async fn report_startup_key(
     node: &Memberlist<AnyTransport>,
     first_key: Option<Fingerprint>,
     output: &Output,

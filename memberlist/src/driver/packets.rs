@@ -70,7 +70,7 @@ pub(crate) fn take_packet(
 ) -> bool {
     let layers = &shared.context.layers;
     match layers.unwrap(packet) {
-        Ok(packet) => match machine.accept_packet(peer, packet, now()) {
+        Ok(packet) => match machine.handle_packet(peer, packet, now()) {
             Ok(is_fresh) => is_fresh,
             Err(error) => {
                 log.unreadable(peer, &error);

@@ -1,4 +1,4 @@
-//! Limits inbound streams that carry a reliable message or request.
+//! Limits inbound streams that carry a single reliable message, as in Go's format.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 

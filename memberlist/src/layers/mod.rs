@@ -55,7 +55,7 @@ use crate::log::macros::warn;
 pub enum LayerError {
     /// The label is not this node's.
     #[error("{0}; all nodes of a cluster need the same label")]
-    Label(#[from] LabelError),
+    Label(LabelError),
     /// The data is encrypted, and no key of this node opens it.
     #[error(
         "no key of this node opens the data; the sender has another key or label, or the data was changed \
@@ -99,6 +99,8 @@ pub enum LayerError {
     )]
     OtherTransport,
 }
+
+memberlist_transport::from_cause!(LayerError::Label(LabelError));
 
 fn version_advice(version: u8) -> &'static str {
     match version {

@@ -22,7 +22,7 @@
 //! let reply = Reply::new(&question, Bytes::from("of b"), Digest::of(b"of a"));
 //! assert_eq!(reply.wanted, None);
 //! // Node `a` receives the state of `b`.
-//! let next = request.read_answer(&reply.answer)?;
+//! let next = request.read_answer(&reply.answer.encode())?;
 //! assert_eq!((next.follows, next.wanted), (Digest::of(b"of b"), None));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -62,6 +62,8 @@ pub struct Next {
     pub follows: Option<Digest>,
     /// The state that the peer needs, for a second request. Its response is empty.
     pub wanted: Option<Bytes>,
+    /// See [`Answer::accepts_repair`].
+    pub accepts_repair: bool,
 }
 
 /// An answer that does not fit its request.
@@ -101,15 +103,16 @@ impl Request {
             return Err(AnswerError::Contradiction);
         }
         let follows = answer.own.filter(|_| answer.follows);
-        Ok(Next { follows, wanted: answer.wanted.then_some(self.state) })
+        let Answer { wanted, accepts_repair, .. } = answer;
+        Ok(Next { follows, wanted: wanted.then_some(self.state), accepts_repair })
     }
 }
 
 /// The side that answers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
-    /// The body of the first response.
-    pub answer: Bytes,
+    /// The first response.
+    pub answer: Answer,
     /// The state of this node for a second response, if the peer needs it.
     pub state: Option<Bytes>,
     /// The digest of the peer's state, if this node needs it. The state arrives in a second
@@ -123,7 +126,7 @@ impl Reply {
     pub fn new(question: &Question, state: Bytes, merged: Option<Digest>) -> Self {
         let answer = Answer::to(question, Digest::of(&state), merged);
         Self {
-            answer: answer.encode().into(),
+            answer,
             state: answer.follows.then_some(state),
             wanted: question.own.filter(|_| answer.wanted),
         }

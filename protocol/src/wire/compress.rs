@@ -45,10 +45,10 @@ impl Compression {
 #[non_exhaustive]
 pub enum CompressionError {
     /// The content exceeds its limit.
-    #[error("the content has {claimed} bytes; the limit is {limit}")]
+    #[error("the content has {declared} bytes; the limit is {limit}")]
     TooLarge {
         /// The announced length in bytes.
-        claimed: usize,
+        declared: usize,
         /// The limit in bytes.
         limit: usize,
     },
@@ -81,8 +81,8 @@ impl Compressor {
         if content.len() < MIN_BYTES {
             return false;
         }
-        let Ok(claimed) = u32::try_from(content.len()) else { return false };
-        let (length, used) = length_bytes(claimed);
+        let Ok(declared) = u32::try_from(content.len()) else { return false };
+        let (length, used) = length_bytes(declared);
         let len = self.block(content);
         if len == 0 || used + len >= content.len() {
             return false;
@@ -116,18 +116,18 @@ pub(super) fn decompress(
     limit: usize,
     out: &mut Vec<u8>,
 ) -> Result<(), CompressionError> {
-    let claimed = take_length(&mut compressed).map_err(|_| CompressionError::Malformed)?;
-    if claimed > limit {
-        return Err(CompressionError::TooLarge { claimed, limit });
+    let declared = take_length(&mut compressed).map_err(|_| CompressionError::Malformed)?;
+    if declared > limit {
+        return Err(CompressionError::TooLarge { declared, limit });
     }
     // Reject impossible lengths, so that a tiny input can't make us allocate a lot.
-    if claimed > compressed.len().saturating_mul(MAX_RATIO) {
+    if declared > compressed.len().saturating_mul(MAX_RATIO) {
         return Err(CompressionError::Malformed);
     }
     let start = out.len();
-    out.resize(start + claimed, 0);
+    out.resize(start + declared, 0);
     let done = unblock(compressed, &mut out[start..]);
-    if done != Ok(claimed) {
+    if done != Ok(declared) {
         out.truncate(start);
         return Err(done.err().unwrap_or(CompressionError::Malformed));
     }
@@ -179,9 +179,9 @@ mod tests {
         let limit = (1 << 20) - 1;
         assert_eq!(
             content(&bomb, limit),
-            Err(CompressionError::TooLarge { claimed: 1 << 20, limit })
+            Err(CompressionError::TooLarge { declared: 1 << 20, limit })
         );
-        // Two bytes claim 16 MiB.
+        // Two bytes declare 16 MiB.
         let mut lie = Vec::new();
         lie.extend_from_slice(&length_bytes(16 << 20).0[..4]);
         lie.extend_from_slice(&[0, 0]);

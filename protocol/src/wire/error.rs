@@ -43,7 +43,7 @@ pub enum PacketError {
     },
     /// The parts could not be decompressed.
     #[error("the packet cannot be decompressed: {0}")]
-    Compression(#[from] CompressionError),
+    Compression(CompressionError),
     /// In Go's format, compounds and compressed messages are nested too deeply.
     #[error("compounds and compressed messages are nested too deeply")]
     NestedTooDeep,
@@ -133,7 +133,7 @@ pub enum StreamError {
     },
     /// A frame could not be decompressed.
     #[error("a frame of the stream cannot be decompressed: {0}")]
-    Compression(#[from] CompressionError),
+    Compression(CompressionError),
     /// The frames or messages are invalid.
     #[error("the stream is malformed: {0}")]
     Malformed(&'static str),

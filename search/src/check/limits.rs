@@ -76,7 +76,7 @@ impl Limits {
 
     /// Returns the time until a node lists a member that one of its members lists.
     pub(super) fn spread(&self, round_trip: Duration) -> Duration {
-        // Without view digests, only a push/pull repairs a missed update.
+        // Without view digests, only a push/pull delivers a missed update.
         let push_pulls = if self.settings.is_native() { 0 } else { 6 };
         self.protocol.reconnect_interval * 2
             + self.protocol.push_pull_interval * push_pulls

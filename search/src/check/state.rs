@@ -107,8 +107,8 @@ fn small_change_limit(
     let is_calm = sample.is_calm(since, 0)
         && sample.world.stopped_since(since.saturating_sub(MINUTE)).is_empty();
     // Gossip can miss the reader if other members have failed. A ping then shows the difference.
-    let repair = if is_calm { Duration::ZERO } else { sample.limits.longest_probe() };
-    applies.then(|| SMALL_CHANGE_LIMIT + repair + transfer(SMALL_BYTES, sample.round_trip(since)))
+    let recovery = if is_calm { Duration::ZERO } else { sample.limits.longest_probe() };
+    applies.then(|| SMALL_CHANGE_LIMIT + recovery + transfer(SMALL_BYTES, sample.round_trip(since)))
 }
 
 /// Returns the versions of the maps that all running seeds of a new process have.

@@ -134,7 +134,7 @@ async fn settle(world: Rc<World>, process: Rc<Process>, node: Node) {
         world.log(format_args!("{process} has published its key: {published:?}"));
     }
     let settled = match world.plant {
-        Some(Plant::EarlySettling) => node.wait_for_members(2, SETTLE_TIMEOUT).await.map(drop),
+        Some(Plant::PrematureSettling) => node.wait_for_members(2, SETTLE_TIMEOUT).await.map(drop),
         _ => node.wait_until_settled(SETTLE_TIMEOUT).await,
     };
     world.log(format_args!("{process} has settled: {settled:?}"));

@@ -17,7 +17,7 @@ pub(crate) enum Plant {
     /// A member never admits the joiner.
     Refusal,
     /// The application waits only for members, and not until its node has settled.
-    EarlySettling,
+    PrematureSettling,
     DoubleDelivery,
     LostDelivery,
     /// Calls and key commands return minutes too late.

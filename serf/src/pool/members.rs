@@ -11,9 +11,9 @@ use crate::member::{Member, Status};
 use crate::tags;
 
 /// How long we keep a join or leave for an unknown member, in case that member appears later.
-const EARLY: Duration = Duration::from_secs(300);
+const INTENT_LIFETIME: Duration = Duration::from_secs(300);
 /// Limits the joins and leaves kept for unknown members. The oldest is dropped first.
-const MAX_EARLY: usize = 4096;
+const MAX_INTENTS: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReapTimeouts {
@@ -33,7 +33,7 @@ pub(crate) struct Entry {
 
 /// A join or leave that arrived before memberlist reported its member.
 #[derive(Clone, Copy, Debug)]
-struct Early {
+struct Intent {
     is_leave: bool,
     time: u64,
     at: Instant,
@@ -42,7 +42,7 @@ struct Early {
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     all: BTreeMap<String, Entry>,
-    early: BTreeMap<String, Early>,
+    intents: BTreeMap<String, Intent>,
 }
 
 impl Members {
@@ -53,7 +53,7 @@ impl Members {
     /// Returns the Lamport time of the member's latest join or leave, or 0 if we have seen neither.
     pub(crate) fn status_time(&self, name: &str) -> u64 {
         let known = self.all.get(name).map(|entry| entry.status_time);
-        known.or(self.early.get(name).map(|early| early.time)).unwrap_or(0)
+        known.or(self.intents.get(name).map(|intent| intent.time)).unwrap_or(0)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
@@ -93,11 +93,11 @@ impl Members {
                 Status::Left | Status::Failed => Event::Joined(member),
             });
         }
-        let early = self.early.remove(&member.name);
-        if early.is_some_and(|early| early.is_leave) {
+        let intent = self.intents.remove(&member.name);
+        if intent.is_some_and(|intent| intent.is_leave) {
             member.status = Status::Leaving;
         }
-        let status_time = early.map_or(0, |early| early.time);
+        let status_time = intent.map_or(0, |intent| intent.time);
         let entry = Entry { member: member.clone(), status_time, gone_at: None, prune: false };
         self.all.insert(member.name.clone(), entry);
         Some(Event::Joined(member))
@@ -117,24 +117,24 @@ impl Members {
     }
 
     /// Buffers a join or leave for an unknown member. Returns `false` if it's stale.
-    fn keep_early(&mut self, name: &str, is_leave: bool, time: u64, now: Instant) -> bool {
-        if self.early.get(name).is_some_and(|early| early.time >= time) {
+    fn keep_intent(&mut self, name: &str, is_leave: bool, time: u64, now: Instant) -> bool {
+        if self.intents.get(name).is_some_and(|intent| intent.time >= time) {
             return false;
         }
-        if self.early.len() >= MAX_EARLY {
-            let oldest = self.early.iter().min_by_key(|(_, early)| early.at);
+        if self.intents.len() >= MAX_INTENTS {
+            let oldest = self.intents.iter().min_by_key(|(_, intent)| intent.at);
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
-                self.early.remove(&oldest);
+                self.intents.remove(&oldest);
             }
         }
-        self.early.insert(name.to_owned(), Early { is_leave, time, at: now });
+        self.intents.insert(name.to_owned(), Intent { is_leave, time, at: now });
         true
     }
 
     /// Applies a join message. Returns `false` if it's stale.
     pub(crate) fn join(&mut self, name: &str, time: u64, now: Instant) -> bool {
         let Some(entry) = self.all.get_mut(name) else {
-            return self.keep_early(name, false, time, now);
+            return self.keep_intent(name, false, time, now);
         };
         if time <= entry.status_time {
             return false;
@@ -150,7 +150,7 @@ impl Members {
     /// Applies a leave message. Returns whether it was new, and any resulting event.
     pub(crate) fn leave(&mut self, name: &str, time: u64, now: Instant) -> (bool, Option<Event>) {
         let Some(entry) = self.all.get_mut(name) else {
-            return (self.keep_early(name, true, time, now), None);
+            return (self.keep_intent(name, true, time, now), None);
         };
         if time <= entry.status_time {
             return (false, None);
@@ -183,7 +183,7 @@ impl Members {
     /// leaves.
     pub(crate) fn reap(&mut self, timeouts: ReapTimeouts, now: Instant) -> Vec<Event> {
         let is_over = |at: Instant, limit| now.saturating_duration_since(at) > limit;
-        self.early.retain(|_, early| !is_over(early.at, EARLY));
+        self.intents.retain(|_, intent| !is_over(intent.at, INTENT_LIFETIME));
         let gone = |entry: &Entry| {
             let has_left = entry.member.status == Status::Left;
             let limit = if has_left { timeouts.left } else { timeouts.failed };
@@ -206,10 +206,10 @@ mod tests {
         let mut members = Members::default();
         let now = Instant::now();
         members.join("oldest", 1, now);
-        for number in 0..MAX_EARLY {
+        for number in 0..MAX_INTENTS {
             members.leave(&number.to_string(), 1, now + Duration::from_secs(1));
         }
-        assert_eq!(members.early.len(), MAX_EARLY);
+        assert_eq!(members.intents.len(), MAX_INTENTS);
         assert_eq!([members.status_time("oldest"), members.status_time("0")], [0, 1]);
     }
 }

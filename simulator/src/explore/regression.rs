@@ -15,8 +15,9 @@ use super::scenario::{Fault, Scenario};
 /// by one address.
 pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     let Scenario { config, nodes, .. } = scenario;
-    let repair = config.reconnect_interval + push_pull_interval(config.push_pull_interval, *nodes);
-    let bound = bounds::longest_probe(config) + removal(scenario) + repair;
+    let recovery =
+        config.reconnect_interval + push_pull_interval(config.push_pull_interval, *nodes);
+    let bound = bounds::longest_probe(config) + removal(scenario) + recovery;
     let keeps_addresses = !scenario.has(Fault::Move) && !scenario.has(Fault::Relocate);
     (keeps_addresses && config.max_tombstones >= *nodes).then_some(bound)
 }

@@ -42,7 +42,7 @@ impl<W: Watch> World<W> {
             let expected = Expected { from: question.from.clone(), digest };
             process.expected_states.insert(exchange, expected);
         }
-        let bodies = [Some(reply.answer), reply.state].into_iter().flatten();
+        let bodies = [Some(reply.answer.encode().into()), reply.state].into_iter().flatten();
         let bytes = exchange::responses(bodies);
         let asking = self.processes[to as usize].pending_requests.get_mut(&exchange);
         if let Some(asking) = asking.and_then(|pending| pending.user_state.as_mut()) {

@@ -25,7 +25,7 @@ async fn cluster(stream_timeout_ms: u64, change: impl Fn(&mut Config)) -> (Clust
 /// The limit for additional memory after an attack.
 ///
 /// It is high, because allocators keep freed memory, and other tests run in this process. It still
-/// detects leaks, and buffers whose size an attacker claims.
+/// detects leaks, and buffers whose size an attacker declares.
 const MAX_GROWTH_KIB: u64 = 192 << 10;
 
 /// Returns the resident memory of this process in KiB, or `None` without `/proc`.

@@ -65,11 +65,11 @@ async fn attack(mut stream: TcpStream, attack: Attack) -> Vec<u8> {
 }
 
 /// Returns a record of the native format with this length field.
-fn record(claimed: u32, payload: &[u8]) -> Vec<u8> {
-    [&[0x4d, 1], &claimed.to_be_bytes()[..], payload].concat()
+fn record(declared: u32, payload: &[u8]) -> Vec<u8> {
+    [&[0x4d, 1], &declared.to_be_bytes()[..], payload].concat()
 }
 
-/// Returns the start of a push/pull that claims this many nodes and bytes of application state.
+/// Returns the start of a push/pull that declares this many nodes and bytes of application state.
 fn push_pull_head(nodes: u32, state: u32) -> Vec<u8> {
     let mut head = vec![0, 0, 0, 0, 0, 16, 1];
     for number in [nodes, state] {

@@ -65,7 +65,7 @@ fn a_node_certificate_needs_both_key_usages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_early_certificate_is_scheduled_only_if_it_will_be_valid() {
+async fn a_future_certificate_is_scheduled_only_if_it_will_be_valid() {
     let ca = Cert::root("CA", DAY * 1000);
     let ca_file = [&*ca.pem, &ca.list(&[4])];
     let (_node, reloader) = Node::start(ca.node(2).trusting(&ca_file));
@@ -81,10 +81,10 @@ async fn an_early_certificate_is_scheduled_only_if_it_will_be_valid() {
 async fn a_later_reload_discards_a_scheduled_one() {
     let ca = Cert::root("CA", DAY * 1000);
     let (_node, reloader) = Node::start(ca.node(2).trusting(&[&ca.pem]));
-    let early = valid_tomorrow(&ca, 3).trusting(&[&ca.pem]);
-    let scheduled = Arc::downgrade(early.server());
+    let future = valid_tomorrow(&ca, 3).trusting(&[&ca.pem]);
+    let scheduled = Arc::downgrade(future.server());
 
-    reloader.reload(early).unwrap();
+    reloader.reload(future).unwrap();
     sleep(Duration::from_secs(60)).await;
     assert!(scheduled.upgrade().is_some());
 

@@ -175,10 +175,10 @@ fn a_ca_that_is_not_valid_yet_admits_no_node() {
     let current = root();
     let next = root();
     let tomorrow = SystemTime::now() + DAY;
-    let early = next.changed(&next, |params| params.not_before = tomorrow.into());
+    let future = next.changed(&next, |params| params.not_before = tomorrow.into());
     let peer = next.node(3);
     assert!(accepts(&current.node(2).trusting(&[&current.pem, &next.pem]), &[&peer.pem]));
-    assert!(!accepts(&current.node(2).trusting(&[&current.pem, &early]), &[&peer.pem]));
+    assert!(!accepts(&current.node(2).trusting(&[&current.pem, &future]), &[&peer.pem]));
 }
 
 #[test]

@@ -160,7 +160,7 @@ pub(super) fn partition(results: &mut Results) -> Result<(), String> {
     let contenders = Contender::prepare(&[Net, Go], settings.partition_nodes, results)?;
     let runs = scope(|scope| {
         let mut threads = Vec::new();
-        for measure in [state_repair, membership_repair] {
+        for measure in [state_repair, membership_recovery] {
             for seed in 1..=RUNS {
                 for contender @ Contender { library, .. } in &contenders {
                     threads.push(scope.spawn(move || match measure(contender, settings, seed) {
@@ -180,7 +180,7 @@ pub(super) fn partition(results: &mut Results) -> Result<(), String> {
     Ok(())
 }
 
-fn membership_repair(
+fn membership_recovery(
     contender: &Contender,
     settings: &Settings,
     seed: u64,

@@ -114,7 +114,7 @@ impl Retries {
                 }
                 () = sleep_until(rejection_check) => {
                     if let Some(progress) = &mut self.progress {
-                        progress.report_early_rejection(node);
+                        progress.report_first_rejection(node);
                     }
                     rejection_check = Instant::now() + REJECTION_CHECK_INTERVAL;
                 }

@@ -64,7 +64,7 @@ impl Progress {
     }
 
     /// Reports a rejection without waiting for unresponsive seeds to time out.
-    pub(super) fn report_early_rejection(&mut self, node: &Inner) {
+    pub(super) fn report_first_rejection(&mut self, node: &Inner) {
         if self.warned_at.is_some() {
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! A join key behaves like an old key whose grace period never ends:
 //!
-//! - It counts as older than any key from the network, so the [repair](crate::keys::repair) sends
+//! - It counts as older than any key from the network, so the [recovery](crate::keys::recovery) sends
 //!   the primary key to each host that has only the join key.
 //! - Requests and history records do not apply to it. Members see it in key listings only while it
 //!   is the primary key, so no rotation of any release waits for its removal.
@@ -80,7 +80,7 @@ impl KeyState {
     /// Marks all other keys as removed when the operator force-activates a join key.
     ///
     /// This excludes hosts that had an earlier join key, and so may have any of the others. It must
-    /// be atomic, because key repair would send the next key under any that remained.
+    /// be atomic, because key recovery would send the next key under any that remained.
     pub(super) fn restart_from_join_key(&mut self) {
         self.cancel_rotations();
         for key in self.traffic_keys() {

@@ -1,4 +1,4 @@
-//! The limits on recorded key mismatches, which any host can cause, and what a repair activates.
+//! The limits on recorded key mismatches, which any host can cause, and what a recovery activates.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::advance;
 
 use super::*;
 use crate::keys::mismatches::{Mismatch, Mismatches};
-use crate::keys::repair::prepare_retry;
+use crate::keys::recovery::prepare_retry;
 
 fn addr(host: u8) -> SocketAddr {
     ([10, 0, 0, host], 7946).into()
@@ -23,7 +23,7 @@ fn the_queue_of_mismatches_is_limited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mismatches_with_many_peers_are_limited_and_the_early_ones_last() {
+async fn mismatches_with_many_peers_are_limited_and_the_first_ones_last() {
     let mismatches = Mismatches::default();
     for host in 0..100 {
         mismatches.remember(addr(host));
@@ -34,7 +34,7 @@ async fn mismatches_with_many_peers_are_limited_and_the_early_ones_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mismatch_that_recurs_much_later_gets_new_time_for_its_repair() {
+async fn a_mismatch_that_recurs_much_later_gets_new_time_for_its_recovery() {
     for (seconds, is_lasting) in [(60, true), (600, false)] {
         let mismatches = Mismatches::new(Duration::from_secs(5));
         mismatches.remember(addr(1));
@@ -46,7 +46,7 @@ async fn a_mismatch_that_recurs_much_later_gets_new_time_for_its_repair() {
 
 /// A seed that has missed a rotation may offer its replaced key, which then looks like a newer one.
 #[tokio::test(start_paused = true)]
-async fn a_repair_does_not_return_to_a_key_in_its_grace_period() {
+async fn a_recovery_does_not_return_to_a_key_in_its_grace_period() {
     for (is_replaced, primary) in [(false, 1), (true, 2)] {
         let network = MemoryNetwork::new(1);
         let [far, near] = [1, 2].map(|host| network.bind(addr(host)).unwrap());

@@ -179,11 +179,11 @@ impl Membership {
     ) {
         let error = if join.is_some() { error.of_a_join() } else { error };
         let gone = error == ExchangeError::Cancelled || self.local.stays_out();
-        let is_early =
+        let is_too_soon =
             matches!(&error, ExchangeError::Rejected { reason: Rejection::NameNotFree, .. });
 
         match (join, retry) {
-            (Some(id), retry) if is_early && !gone => {
+            (Some(id), retry) if is_too_soon && !gone => {
                 let retry = retry.unwrap_or_else(|| self.first_retry(&peer, now));
                 self.wait_for_name(id, retry, error, now);
             }

@@ -81,11 +81,11 @@ impl Membership {
 
     fn ask_unknown(&mut self, peer: Peer, now: Instant) {
         let last = self.joins.rediscovery.last;
-        let is_early = last.is_some_and(|last| now.saturating_duration_since(last) < SPACING);
+        let is_too_soon = last.is_some_and(|last| now.saturating_duration_since(last) < SPACING);
         // A join in progress will fetch the state anyway.
         let is_running =
             self.io.is_exchanging(Purpose::Meet) || self.io.is_exchanging(Purpose::Join);
-        if is_early || is_running {
+        if is_too_soon || is_running {
             return;
         }
         self.joins.rediscovery.last = Some(now);

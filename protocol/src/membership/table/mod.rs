@@ -12,10 +12,9 @@
 //! | `stale` | suspicions and deaths from the other side of a healed partition |
 //! | `extension` | recovering stripped record extensions |
 //! | `reap`, `tombstones` | removing dead and left members, and remembering them |
-//! | `early_leaves` | leave messages about members that this node has never listed |
+//! | `unlisted_leaves` | leave messages about members that this node has never listed |
 
 pub(crate) mod digest;
-mod early_leaves;
 pub(crate) mod extension;
 pub(crate) mod members;
 pub(super) mod reap;
@@ -23,5 +22,6 @@ pub(crate) mod stale;
 pub(crate) mod suspicion;
 pub(crate) mod tombstones;
 pub(crate) mod transition;
+mod unlisted_leaves;
 mod verify;
 pub(crate) mod zones;

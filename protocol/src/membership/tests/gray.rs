@@ -251,7 +251,7 @@ fn nodes_that_join_together_learn_of_each_other_by_gossip() {
 }
 
 #[test]
-fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repair() {
+fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_recovery() {
     let mut net = running(6, 1);
     let marks = |net: &Net| {
         let is_marked = |host: &&net::Host| !host.machine.member("n1").unwrap().is_steady();

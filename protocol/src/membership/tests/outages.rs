@@ -27,7 +27,7 @@ fn has_listed_as_dead(net: &Net, observer: usize, member: usize) -> bool {
     events.any(|(_, event)| matches!(event, Event::Gone(gone) if *gone.id() == id(member)))
 }
 
-/// Repairs the network after this time, and checks that no member was dead on its own side.
+/// Heals the network after this time, and checks that no member was dead on its own side.
 fn assert_heals(mut net: Net, seconds: u64, side: fn(usize) -> bool) {
     net.run(secs(seconds));
     net.lose_nothing();

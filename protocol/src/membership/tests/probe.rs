@@ -100,8 +100,8 @@ fn the_first_probe_comes_at_a_random_time_within_the_interval() {
         })
         .collect();
     assert!(firsts.iter().all(|at| *at <= secs(1)));
-    let early = firsts.iter().filter(|at| **at < ms(500)).count();
-    assert!((4..=16).contains(&early), "{early} of 20 in the first half");
+    let prompt = firsts.iter().filter(|at| **at < ms(500)).count();
+    assert!((4..=16).contains(&prompt), "{prompt} of 20 in the first half");
 }
 
 #[test]

@@ -391,7 +391,7 @@ fn an_exchange_that_fails_is_reported() {
 }
 
 #[test]
-fn a_push_pull_repairs_what_gossip_lost() {
+fn a_push_pull_restores_what_gossip_lost() {
     let mut config = quiet();
     config.push_pull_interval = secs(5);
     config.probe_interval = Duration::ZERO;

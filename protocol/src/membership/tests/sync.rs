@@ -12,7 +12,7 @@ fn limits() -> SyncLimits {
     Config::lan().sync_limits()
 }
 
-/// Settings in which only digests and syncs repair the tables.
+/// Settings in which only digests and syncs correct the tables.
 fn syncing() -> Config {
     let mut config = quiet();
     config.delta_sync = true;
@@ -49,7 +49,7 @@ fn sync_step(sent: &Sent) -> Option<SyncStep> {
 }
 
 #[test]
-fn a_sync_repairs_a_member_without_gossip_or_whole_states() {
+fn a_sync_corrects_a_member_without_gossip_or_whole_states() {
     for seed in 0..5 {
         let mut net = with_one_behind(8, syncing(), seed);
         net.lose(|_, to, kind| to == 7 && matches!(kind, Kind::Packet(MessageKind::Alive)));

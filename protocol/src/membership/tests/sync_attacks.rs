@@ -126,12 +126,12 @@ fn a_sync_takes_its_steps_only_from_the_member_that_was_asked() {
 fn a_sync_over_a_stream_rejects_a_response_that_is_not_its_next_step() {
     type Response = fn(Partitioning) -> Vec<u8>;
     let other_buckets: Response = |own| empty_listing(Partitioning { salt: !own.salt, ..own });
-    let early_records: Response = |own| {
+    let premature_records: Response = |own| {
         let mut body = Vec::new();
         sync::write_records(own, &[], &[snapshot(9, 1)], &mut body);
         body
     };
-    for response in [other_buckets, early_records] {
+    for response in [other_buckets, premature_records] {
         let mut one = SingleNode::with_members(syncing(), 3);
         one.healthy = true;
         let (request, partitioning) = begun_by_stream(&mut one);
@@ -278,7 +278,7 @@ fn steps_over_streams_go_in_the_native_format() {
 }
 
 #[test]
-fn a_sync_repairs_any_difference_of_incarnations() {
+fn a_sync_corrects_any_difference_of_incarnations() {
     for distance in [1, 100, 128, 200, 255, 256, 300, 512] {
         let mut net = Net::cluster(4, syncing(), 3);
         let (now, newest) = (net.now, 1 + distance);

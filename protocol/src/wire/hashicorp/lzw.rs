@@ -68,7 +68,7 @@ impl Decoder {
             let step = decoder.decode_bytes(compressed, &mut chunk);
             compressed = &compressed[step.consumed_in..];
             if out.len() - start + step.consumed_out > limit {
-                break Err(CompressionError::TooLarge { claimed: limit.saturating_add(1), limit });
+                break Err(CompressionError::TooLarge { declared: limit.saturating_add(1), limit });
             }
             out.extend_from_slice(&chunk[..step.consumed_out]);
             match step.status {

@@ -275,7 +275,7 @@ impl Unpacked {
         let start = self.inflated.len();
         let free = MAX_INFLATED_BYTES.saturating_sub(start);
         let buf = body.buf.as_deref().unwrap_or_default();
-        self.decoder.decode(buf, free, &mut self.inflated)?;
+        self.decoder.decode(buf, free, &mut self.inflated).map_err(PacketError::Compression)?;
         let range = start..self.inflated.len();
         self.unpack_message(packet, Place { inflated: true, range, nesting: place.nesting + 1 })
     }

@@ -177,8 +177,8 @@ impl MessageReader {
 
     /// Returns the message's size so far, including any decompression that awaits permission.
     pub(crate) fn pending_bytes(&self) -> usize {
-        let claimed = if let Permission::Requested(len) = self.permission { len } else { 0 };
-        self.read + self.arrived.len() + claimed
+        let reserved = if let Permission::Requested(len) = self.permission { len } else { 0 };
+        self.read + self.arrived.len() + reserved
     }
 
     #[cfg(test)]
@@ -390,7 +390,7 @@ impl MessageReader {
         let Some(content) = content else {
             return Ok(Step::Wait(Next::Body(kind::COMPRESS)));
         };
-        self.arrived = Bytes::from(content?).into();
+        self.arrived = Bytes::from(content.map_err(StreamError::Compression)?).into();
         (self.inflated, self.read) = (true, 0);
         Ok(Step::Continue(Next::Kind))
     }

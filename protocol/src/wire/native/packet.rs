@@ -66,7 +66,7 @@ pub fn inflate<'a>(packet: &'a [u8], scratch: &'a mut Vec<u8>) -> Result<&'a [u8
     scratch.clear();
     // `read_header` has already verified the checksum.
     write_header(scratch, false);
-    decompress(rest, MAX_PARTS_BYTES, scratch)?;
+    decompress(rest, MAX_PARTS_BYTES, scratch).map_err(PacketError::Compression)?;
     Ok(scratch)
 }
 

@@ -56,9 +56,9 @@ fn memory_grows_with_the_received_bytes() {
     reader.push(&hex("4d 01 01400000 6162"));
     assert_eq!(reader.next_frame(), Ok(None));
     assert!(reader.reserved_bytes() < 1024, "{}", reader.reserved_bytes());
-    for claim in ["01400001", "ffffffff"] {
+    for len in ["01400001", "ffffffff"] {
         let mut reader = self::reader();
-        reader.push(&hex(&format!("4d 01 {claim}")));
+        reader.push(&hex(&format!("4d 01 {len}")));
         let error = reader.next_frame().unwrap_err();
         assert!(matches!(error, StreamError::FrameTooLarge { limit: 0x140_0000, .. }), "{error}");
         reader.push(&[0; 100_000]);

@@ -73,7 +73,7 @@ fn a_packet_inflates_to_no_more_than_the_largest_datagram() {
     };
     assert!(inflated(&bomb(65_507)).is_ok());
     let error = inflated(&bomb(65_508)).unwrap_err();
-    let too_large = CompressionError::TooLarge { claimed: 65_508, limit: 65_507 };
+    let too_large = CompressionError::TooLarge { declared: 65_508, limit: 65_507 };
     assert_eq!(
         (error, error.reason()),
         (PacketError::Compression(too_large), DropReason::Compression)

@@ -37,7 +37,7 @@ pub(super) struct Figures {
     pub(super) suspicions: f64,
     pub(super) kilobytes: f64,
     pub(super) members: f64,
-    /// The seconds from the repair until all list the member as steady.
+    /// The seconds from the recovery until all list the member as steady.
     pub(super) cleared: f64,
     /// The healthy members that were marked as not steady.
     pub(super) marked: f64,

@@ -66,7 +66,7 @@ pub(super) struct Figures {
     pub(super) victims: f64,
     pub(super) suspect_at_all: f64,
     pub(super) dead_at_all: f64,
-    /// The time from the repair until all members list each other as alive.
+    /// The time from the heal until all members list each other as alive.
     pub(super) healed: f64,
     /// Suspicions for each member.
     pub(super) suspicions: f64,
@@ -90,11 +90,11 @@ fn measure(case: Case, features: Features, seed: u64, stop: &Stop) -> Figures {
     match case {
         Case::Outage(seconds) => {
             run.world.network.block_groups(&random, &random);
-            run.repair_after(SECOND * seconds);
+            run.heal_after(SECOND * seconds);
         }
         Case::Partition(seconds) => {
             run.cut_off(&zone);
-            run.repair_after(SECOND * seconds);
+            run.heal_after(SECOND * seconds);
         }
         Case::LostZone(_) => run.lose(&zone),
         Case::KilledZone => run.kill(&zone),
@@ -188,15 +188,15 @@ impl Run {
         self.world.run_for(SECOND);
     }
 
-    fn repair_after(&mut self, length: Duration) {
+    fn heal_after(&mut self, length: Duration) {
         self.world.run_for(length);
         self.world.network.heal();
-        let repaired = self.world.now();
-        // Probes from before the repair can still raise suspicions.
+        let healed = self.world.now();
+        // Probes from before the heal can still raise suspicions.
         let longest_probe = crate::explore::bounds::longest_probe(&Config::lan());
         let is_disturbed = |world: &World<Observer>| world.watch.not_alive > 0;
         while self.world.run_until_holds(longest_probe, RESOLUTION, is_disturbed).is_some() {
-            let waited = (self.world.now() - repaired).as_secs_f64();
+            let waited = (self.world.now() - healed).as_secs_f64();
             self.figures.healed = waited + self.seconds_until(|watch| watch.not_alive == 0);
             if self.figures.healed > LIMIT.as_secs_f64() {
                 return;

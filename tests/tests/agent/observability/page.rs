@@ -84,7 +84,7 @@ fn the_state_contains_the_next_rotation_and_a_broken_key_file() {
     std::fs::write(&file, "no key").unwrap();
     until_key("the error", |key| key["reload_error"].is_string());
     std::fs::write(&file, memberlist_tests::program::KEY).unwrap();
-    until_key("the repair", |key| key["reload_error"].is_null());
+    until_key("the recovery", |key| key["reload_error"].is_null());
 }
 
 #[test]

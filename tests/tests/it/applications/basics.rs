@@ -186,7 +186,7 @@ async fn no_view_settles_on_a_part_of_a_join_burst() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_node_that_is_cut_off_settles_only_after_the_repair() {
+async fn a_node_that_is_cut_off_settles_only_after_the_heal() {
     for seconds in [1, 3, 15, 60, 300] {
         let cluster = Cluster::in_memory(1);
         let nodes = cluster.numbered(5).await;

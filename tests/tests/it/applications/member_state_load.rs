@@ -157,7 +157,7 @@ async fn a_joiner_beside_busy_writers_gets_small_maps_first_and_settles_with_all
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
-    let mut early = 0;
+    let mut premature = 0;
     for seed in 0..3 {
         let (cluster, nodes) = quiet_cluster(seed, 10, 0).await;
         for node in &nodes {
@@ -172,13 +172,16 @@ async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
             node.set_state("phase", "starting").await.unwrap();
             node.join(addr(0)).await.unwrap();
             node.wait_until_settled(60 * SECOND).await.unwrap();
-            let is_early = nodes.iter().any(|owner| node.member_state(owner.name()).is_empty());
-            (node, is_early)
+            let is_premature = nodes.iter().any(|owner| node.member_state(owner.name()).is_empty());
+            (node, is_premature)
         };
-        early +=
-            join_all((10..20).map(join)).await.iter().filter(|(_, is_early)| *is_early).count();
+        premature += join_all((10..20).map(join))
+            .await
+            .iter()
+            .filter(|(_, is_premature)| *is_premature)
+            .count();
     }
-    assert_eq!(early, 0);
+    assert_eq!(premature, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -348,7 +351,7 @@ async fn large_comparisons_run_less_often_while_members_write() {
     let count = pulls().await - before;
     assert!(count <= 45, "30 nodes have pulled {count} times");
 
-    // A missed change is still repaired: later during the writes, and soon after their end.
+    // A missed change is still fetched: later during the writes, and soon after their end.
     let others: Vec<_> = (0..29).map(addr).collect();
     for (value, seconds) in [("busy", 60), ("quiet", 20)] {
         cluster.network().partition(&others, &[addr(29)]);

@@ -3,7 +3,7 @@
 use memberlist::{Builder, Event, NodeState};
 
 use memberlist_tests::cluster::until_state;
-use memberlist_tests::events::replay;
+use memberlist_tests::events::apply_all;
 use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
@@ -51,8 +51,8 @@ async fn subscribers_receive_all_events_in_order(setup: Setup) {
     assert!(logs[1].all() == all && logs[2].all() == all);
     let expected: std::collections::BTreeMap<_, _> =
         watcher.known_members().iter().map(|m| (m.id().to_string(), m.state)).collect();
-    assert_eq!(replay(&all), expected);
-    assert_eq!(replay(&late.all()), expected);
+    assert_eq!(apply_all(&all), expected);
+    assert_eq!(apply_all(&late.all()), expected);
     let names = logs[0].texts();
     for expected in ["joined a", "updated a", "left b", "suspected c", "dead c", "joined c"] {
         assert!(names.iter().any(|name| name == expected), "{expected} is missing from {names:?}");

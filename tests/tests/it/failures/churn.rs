@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use memberlist_tests::cluster::{addrs, join_all};
-use memberlist_tests::events::replay;
+use memberlist_tests::events::apply_all;
 use memberlist_tests::wait::{MAX_WAIT, agree, until, until_async, within};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, quick};
 
@@ -146,7 +146,8 @@ pub(crate) async fn churn(setup: Setup, duration: Duration, seed: u64) {
         let known = churn.nodes()[0].known_members();
         known.iter().map(|m| (m.id().to_string(), m.state)).collect()
     };
-    until("all events of the first node have arrived", || replay(&log.all()) == expected()).await;
+    until("all events of the first node have arrived", || apply_all(&log.all()) == expected())
+        .await;
     until_async("every member answers", || async { churn.nodes()[0].ping("n19").await.is_ok() })
         .await;
     for node in churn.nodes() {

@@ -19,7 +19,7 @@ scenarios! {
         a_forced_rotation_locks_out_and_health_names_the_key,
         a_restart_during_a_rotation_forgets_no_failed_member,
         edits_of_a_secret_rotate_the_key,
-        a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
+        a_keyring_file_that_is_broken_or_premature_cuts_off_nobody,
     ],
 }
 
@@ -156,7 +156,7 @@ async fn edits_of_a_secret_rotate_the_key(setup: Setup) {
     assert!(directory.path().join("n0").is_symlink());
 }
 
-async fn a_keyring_file_that_is_broken_or_early_cuts_off_nobody(setup: Setup) {
+async fn a_keyring_file_that_is_broken_or_premature_cuts_off_nobody(setup: Setup) {
     let cluster = Cluster::new(setup);
     let directory = tempfile::tempdir().unwrap();
     let nodes = with_secrets(&cluster, directory.path()).await;

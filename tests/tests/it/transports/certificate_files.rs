@@ -19,7 +19,7 @@ scenarios! {
         unusable_renewals_are_refused,
         a_lone_node_that_is_its_own_seed_loads_a_new_ca,
         only_the_first_dns_name_counts,
-        an_early_certificate_takes_effect_at_its_time,
+        a_future_certificate_takes_effect_at_its_time,
         a_revoked_member_is_disconnected,
         a_revocation_ends_open_streams,
         metrics_show_expiries_and_a_failed_reload,
@@ -165,7 +165,7 @@ async fn unusable_renewals_are_refused(setup: Setup) {
     assert_eq!(a.transport().certificate_status().unwrap().reload_error, None);
 }
 
-async fn an_early_certificate_takes_effect_at_its_time(setup: Setup) {
+async fn a_future_certificate_takes_effect_at_its_time(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = Files::new("a", &ca);

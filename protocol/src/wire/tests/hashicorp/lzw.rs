@@ -214,7 +214,7 @@ fn the_limit_holds_to_the_byte() {
     for content in [vec![0; 5000], noise(5000), no_pair_twice(5000)] {
         let bytes = encoded(&content);
         for limit in [0, 1, 4999] {
-            let error = CompressionError::TooLarge { claimed: limit + 1, limit };
+            let error = CompressionError::TooLarge { declared: limit + 1, limit };
             assert_eq!(decoded(&bytes, limit), Err(error));
         }
         assert_eq!(decoded(&bytes, 5000).map(|content| content.len()), Ok(5000));

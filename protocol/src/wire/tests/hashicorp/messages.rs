@@ -194,7 +194,7 @@ fn an_announced_length_gives_the_number_of_bytes_needed() {
     assert_eq!(needs("81 a7"), 9);
     assert_eq!(needs("81 a7 5061796c6f6164 db 0000"), 14);
     assert_eq!(needs("81 a7 5061796c6f6164 db ffffffff"), (u32::MAX as usize).saturating_add(14));
-    // The result covers the bytes that exist, not the claimed number.
+    // The result covers the bytes that exist, not the declared number.
     assert_eq!(needs("81 a7 5061796c6f6164 dd ffffffff 01 02"), 17);
     assert_eq!(needs("df ffffffff a1 78 01"), 9);
 }

@@ -208,13 +208,13 @@ fn an_object_has_at_most_128_kib() {
         }
     }
     // These lengths are announced, but the bytes do not follow.
-    let claims = [
+    let headers = [
         hex("02 81 a7 5061796c6f6164 db ffffffff 61"),
         hex("00 81 db 7fffffff 61"),
         hex("0d 81 a5 4572726f72 c6 00020000"),
         hex("00 81 a1 78 c9 7fffffff 01"),
     ];
-    for bytes in claims {
+    for bytes in headers {
         let mut reader = HashicorpReader::new(StreamLimits::default(), PORT);
         reader.push(&bytes);
         let error = reader.next_item().unwrap_err();

@@ -88,8 +88,8 @@ mod tests {
         member
     }
 
-    /// Returns the replayed events, such as "Joined a".
-    fn replay(told: &mut Told, members: &[Member]) -> Vec<String> {
+    /// Returns the reported events, such as "Joined a".
+    fn catch_up(told: &mut Told, members: &[Member]) -> Vec<String> {
         let snapshot = Event::Snapshot { members: members.into(), missed: 9 };
         let describe = |event| match event {
             Event::Joined(it) => format!("Joined {}", it.name()),
@@ -105,21 +105,21 @@ mod tests {
     }
 
     #[test]
-    fn the_net_difference_is_replayed_with_departures_first() {
+    fn the_net_difference_is_reported_with_departures_first() {
         let mut told = Told::default();
         let first = [member("b"), member("c"), with_state("d", NodeState::Suspect)];
         assert_eq!(
-            replay(&mut told, &first),
+            catch_up(&mut told, &first),
             ["Snapshot of 0", "Joined b", "Joined c", "Joined d", "Suspected d"]
         );
-        assert!(replay(&mut told, &first).is_empty());
+        assert!(catch_up(&mut told, &first).is_empty());
         told.missed_before(&Event::Joined(member("e")));
 
         let mut moved = member("e");
         std::sync::Arc::make_mut(&mut moved.node).meta = "new".into();
         let second = [member("a"), with_state("b", NodeState::Left), member("d"), moved];
         assert_eq!(
-            replay(&mut told, &second),
+            catch_up(&mut told, &second),
             ["Left b left", "Left c dead", "Forgotten c", "Joined a", "Cleared d", "Updated e"]
         );
     }

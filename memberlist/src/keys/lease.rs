@@ -27,12 +27,12 @@ struct User {
 }
 
 /// Reserves a keyring and its file for one label, until the node stops or this is dropped.
-pub(crate) struct KeyringClaim {
+pub(crate) struct KeyringLease {
     _user: Option<Arc<User>>,
 }
 
-impl KeyringClaim {
-    /// Claims the keyring in `config`, or replaces it with a private one if a running node with
+impl KeyringLease {
+    /// Leases the keyring in `config`, or replaces it with a private one if a running node with
     /// another label has it.
     pub(crate) fn new(config: &mut Config, commands: Commands) -> Result<Self, StartError> {
         let Config { name, label, encryption: Some(encryption), .. } = config else {

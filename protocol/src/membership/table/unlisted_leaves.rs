@@ -16,14 +16,14 @@ use crate::node::NodeId;
 const MAX_LEAVES: usize = 256;
 
 #[derive(Debug)]
-struct EarlyLeave {
+struct UnlistedLeave {
     name: NodeId,
     incarnation: u32,
     received_at: Instant,
     lifetime: Duration,
 }
 
-impl EarlyLeave {
+impl UnlistedLeave {
     fn is_current(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.received_at) < self.lifetime
     }
@@ -31,19 +31,19 @@ impl EarlyLeave {
 
 /// Leave messages about unknown members, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct EarlyLeaves(VecDeque<EarlyLeave>);
+pub(crate) struct UnlistedLeaves(VecDeque<UnlistedLeave>);
 
 impl Membership {
     /// Returns the members that have recently left, and that this node has never listed.
     #[doc(hidden)]
     pub fn unlisted_leaves(&self, now: Instant) -> Vec<NodeId> {
-        let recent = self.members.early_leaves.0.iter().filter(|early| early.is_current(now));
-        let unlisted = recent.filter(|early| self.members.known(&early.name).is_none());
-        unlisted.map(|early| early.name.clone()).collect()
+        let recent = self.members.unlisted_leaves.0.iter().filter(|noted| noted.is_current(now));
+        let unlisted = recent.filter(|noted| self.members.known(&noted.name).is_none());
+        unlisted.map(|noted| noted.name.clone()).collect()
     }
 
     /// Remembers an unknown member's leave message for as long as gossip may repeat it.
-    pub(super) fn note_early_leave(&mut self, leave: &Dead<'_>, now: Instant) {
+    pub(super) fn note_unlisted_leave(&mut self, leave: &Dead<'_>, now: Instant) {
         // Ignore incarnations too high for a restarted process to refute.
         let is_refutable = leave.incarnation < highest_after(1);
         if !is_refutable || self.members.known(leave.node).is_some() {
@@ -51,9 +51,9 @@ impl Membership {
         }
         let Ok(name) = NodeId::new(leave.node) else { return };
 
-        let leaves = &mut self.members.early_leaves.0;
-        leaves.retain(|early| early.is_current(now));
-        if leaves.iter().any(|early| early.name == name && early.incarnation >= leave.incarnation) {
+        let leaves = &mut self.members.unlisted_leaves.0;
+        leaves.retain(|noted| noted.is_current(now));
+        if leaves.iter().any(|noted| noted.name == name && noted.incarnation >= leave.incarnation) {
             return;
         }
         if leaves.len() == MAX_LEAVES {
@@ -62,19 +62,19 @@ impl Membership {
 
         let incarnation = leave.incarnation;
         let lifetime = self.config.gossip_to_the_dead_time;
-        leaves.push_back(EarlyLeave { name, incarnation, received_at: now, lifetime });
+        leaves.push_back(UnlistedLeave { name, incarnation, received_at: now, lifetime });
     }
 
     /// Returns `true` if a remembered leave supersedes this alive message, and asks the announced
     /// process to refute the leave.
-    pub(super) fn reject_if_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
-        let beats = |early: &&EarlyLeave| {
-            early.name.as_str() == alive.node
-                && early.incarnation >= alive.incarnation
-                && early.is_current(now)
+    pub(super) fn reject_if_left_unlisted(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
+        let beats = |noted: &&UnlistedLeave| {
+            noted.name.as_str() == alive.node
+                && noted.incarnation >= alive.incarnation
+                && noted.is_current(now)
         };
-        let Some(early) = self.members.early_leaves.0.iter().rfind(beats) else { return false };
-        self.ask_to_refute_leave(alive, early.incarnation, now);
+        let Some(noted) = self.members.unlisted_leaves.0.iter().rfind(beats) else { return false };
+        self.ask_to_refute_leave(alive, noted.incarnation, now);
         true
     }
 }
