@@ -23,8 +23,6 @@ pub enum StartError {
     },
 }
 
-memberlist::transport::from_cause!(StartError::Randomness(rand::rngs::SysError));
-
 impl StartError {
     pub(crate) fn of_snapshot(path: &Path, error: io::Error) -> Self {
         Self::Snapshot { path: path.display().to_string(), error }

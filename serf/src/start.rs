@@ -71,7 +71,7 @@ impl<T: Transport> Serf<T> {
         let seed = match transport.memory_process() {
             // Invert the seed, so that the pool and the node get different random sequences.
             Some(process) => !process.seed(),
-            None => SysRng.try_next_u64()?,
+            None => SysRng.try_next_u64().map_err(StartError::Randomness)?,
         };
         let mut pool = Pool::new(name, transport.advertise_addr(), config.tags.clone(), seed);
         if snapshot != Snapshot::default() {

@@ -161,10 +161,6 @@ pub enum TlsError {
 }
 
 memberlist_transport::from_cause!(TlsError::Verifier(rustls::server::VerifierBuilderError));
-#[cfg(feature = "quic")]
-memberlist_transport::from_cause!(TlsError::NotForQuic(
-    quinn::crypto::rustls::NoInitialCipherSuite
-));
 #[cfg(feature = "dev-certs")]
 memberlist_transport::from_cause!(TlsError::Make(rcgen::Error));
 

@@ -12,7 +12,7 @@ impl TlsConfig {
     /// # Errors
     /// Returns [`TlsError::NotForQuic`] if QUIC's initial cipher suite is missing.
     pub fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
-        Ok(QuicServerConfig::try_from(Arc::clone(self.server()))?)
+        QuicServerConfig::try_from(Arc::clone(self.server())).map_err(TlsError::NotForQuic)
     }
 
     /// Returns the config for outbound QUIC connections.
@@ -20,7 +20,7 @@ impl TlsConfig {
     /// # Errors
     /// Fails like [`quic_server`](Self::quic_server).
     pub fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
-        Ok(QuicClientConfig::try_from(Arc::clone(self.client()))?)
+        QuicClientConfig::try_from(Arc::clone(self.client())).map_err(TlsError::NotForQuic)
     }
 
     pub(crate) fn check_quic(&self) -> Result<(), TlsError> {

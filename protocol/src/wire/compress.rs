@@ -13,7 +13,6 @@ const MAX_RATIO: usize = 255;
 
 /// What a node compresses, in either wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(hidden)]
 pub enum Compression {
     /// Nothing.
     Off,

@@ -6,9 +6,7 @@
 
 pub mod body;
 mod convert;
-#[doc(hidden)]
 pub mod lzw;
-#[doc(hidden)]
 pub mod msgpack;
 mod packet;
 pub(crate) mod stream;
@@ -21,7 +19,6 @@ pub(crate) use packet::{
 };
 
 /// The type byte of each message (Go `messageType`).
-#[doc(hidden)]
 pub mod kind {
     /// Asks a node whether it is alive.
     pub const PING: u8 = 0;
