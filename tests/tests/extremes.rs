@@ -140,6 +140,7 @@ async fn live<T: Transport>(
 /// The number of panics. A panic in a task of a node does not fail the test by itself.
 static PANICS: AtomicU32 = AtomicU32::new(0);
 
+#[allow(clippy::print_stderr, reason = "only a failed test shows it")]
 fn assert_no_panic<T: Transport>(
     configs: Vec<(String, Config)>,
     bind: impl Fn(&MemoryNetwork, usize) -> T + Copy,
