@@ -2,8 +2,8 @@
 //!
 //! A join key behaves like an old key whose grace period never ends:
 //!
-//! - It counts as older than any key from the network, so the [recovery](crate::keys::recovery) sends
-//!   the primary key to each host that has only the join key.
+//! - It counts as older than any key from the network, so the [recovery](crate::keys::recovery)
+//!   sends the primary key to each host that has only the join key.
 //! - Requests and history records do not apply to it. Members see it in key listings only while it
 //!   is the primary key, so no rotation of any release waits for its removal.
 //! - It is never sent, and never written to the keyring file.

@@ -389,7 +389,7 @@ async fn the_origin_of_a_message_is_the_verified_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_opening_for_another_node_or_after_the_shutdown_is_rejected() {
+async fn an_opening_for_another_node_is_rejected() {
     let server = Arc::new(Shared::testing("b", ()));
     let calls = CallServer::new(Arc::clone(&server), Inbox::new(1).0, 4);
     let peer = Peer { addr: ([10, 0, 0, 1], 7946).into(), name: None };
@@ -399,6 +399,13 @@ async fn an_opening_for_another_node_or_after_the_shutdown_is_rejected() {
         calls.admit(&opening.encode(), &peer).is_ok()
     };
     assert!(admits("b") && !admits("c"));
-    server.reliable.close();
-    assert!(!admits("b"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_stream_accepts_no_message_after_the_shutdown() {
+    let mut client = ScriptedClient::connect().await;
+    client.send(&[message(0, 1, &"before".into())]).await;
+    client.server.reliable.close();
+    client.send(&[message(1, 2, &"after".into())]).await;
+    assert_eq!(client.messages.0.len(), 1);
 }
