@@ -12,10 +12,12 @@ use memberlist_protocol::{Priority, Relation};
 use memberlist_transport::lock;
 use tokio::sync::{Mutex, MutexGuard};
 
+type Predicate = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
 /// What a waiting broadcast replaces.
 enum Replaces {
     Name(Arc<str>),
-    Matches { predicate: Arc<dyn Fn(&[u8]) -> bool + Send + Sync>, own: Bytes },
+    Matches { predicate: Predicate, own: Bytes },
 }
 
 impl Replaces {
@@ -109,7 +111,7 @@ mod tests {
 
     #[test]
     fn only_a_call_that_conflicts_with_a_waiting_one_loses_its_priority() {
-        let relations: [fn(&'static str) -> Relation<Arc<str>>; 2] = [
+        let relations: [fn(&'static str) -> Relation<_>; 2] = [
             |key| Relation::Named(key.into()),
             |key| Relation::Invalidating(Box::new(move |queued| queued == key.as_bytes())),
         ];
