@@ -48,6 +48,7 @@ pub(crate) struct RateLimitedLog {
     packets_lost: RateLimit,
     disagreements: RateLimit,
     rejected_states: RateLimit,
+    stopped_repairs: RateLimit,
     names: RateLimit,
     members: RateLimit,
 }
@@ -148,6 +149,17 @@ impl RateLimitedLog {
             warn!(member = %Shown(member), more,
                 "dropped a member state update because this node stores too much member state; delete keys or raise \
                  `max_member_state_bytes`");
+        }
+    }
+
+    pub(crate) fn repair_stopped(&self) {
+        if let Some(more) = self.stopped_repairs.allow() {
+            warn!(
+                more,
+                "stopped repairing the application's state after repeated partitions, so it converges \
+                 with the periodic exchanges; send changes with `broadcast`, or lower \
+                 `push_pull_interval`"
+            );
         }
     }
 

@@ -168,6 +168,8 @@ pub(super) const ROWS: &[Row] = &[
         .help("exchanges of application states alone, started by this node"),
     counter("memberlist.user_states.repairs", |s| s.user_state_repairs)
         .help("those exchanges that followed a partition or a cluster merge"),
+    counter("memberlist.user_states.repairs_stopped", |s| s.user_state_repairs_stopped)
+        .help("repairs of application states that stopped, because their budget was spent"),
     counter("memberlist.user_states.failed", |s| s.user_state_exchanges_failed)
         .help("exchanges of application states alone that failed"),
     gauge("memberlist.member_state.size", |s| s.gauges.member_state_bytes as f64)

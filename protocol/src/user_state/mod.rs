@@ -108,6 +108,17 @@ impl Request {
     }
 }
 
+/// Which states this node transfers in an exchange that a peer starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Transfers {
+    /// Each side's state, if the other side needs it.
+    Both,
+    /// Only the peer's state, which this node doesn't pass on.
+    Inbound,
+    /// No state.
+    Neither,
+}
+
 /// The side that answers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {

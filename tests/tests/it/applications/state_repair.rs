@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
-use memberlist::{Builder, Bytes, Config, Delegate};
-use memberlist_tests::cluster::addr;
+use memberlist::{Builder, Bytes, Config, Delegate, Member};
+use memberlist_tests::cluster::{addr, builder};
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep};
@@ -272,4 +272,127 @@ async fn zones_do_not_slow_a_change_without_a_broadcast() {
         }
     }
     assert!(totals[1] <= totals[0].mul_f64(1.3), "{totals:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_member_gets_the_state_without_a_wave() {
+    for size in [3, 12] {
+        let regions = Setup { size, encoding: Encoding::Noisy, ..NINE }.start(false).await;
+        regions.cluster.network().freeze(addr(0));
+        for set in &regions.sets[1..] {
+            set.entries.lock().unwrap().insert(1);
+        }
+        sleep(8 * SECOND).await;
+        regions.cluster.network().thaw(addr(0));
+
+        let lag = regions.lag(1).await;
+        assert!(lag <= 5 * SECOND, "{lag:?} among {size}");
+        sleep(20 * SECOND).await;
+        // Each member whose probe has failed asks once, and nobody passes a state on.
+        let (repairs, _) = regions.exchanges().await;
+        assert!(repairs < size as u64, "{repairs} repairs among {size}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn starts_and_restarts_repair_nothing() {
+    let setup = Setup { size: 12, encoding: Encoding::Noisy, ..NINE };
+    let mut regions = setup.start(false).await;
+    let builder = |number, set: &Arc<Set>| {
+        let mut config = setup.config(number);
+        config.seeds = Vec::from_iter((0..3).map(|seed| addr(seed).to_string()));
+        Builder::new(config).shared_delegate(set.clone())
+    };
+
+    for number in 12..15 {
+        let builder = builder(number, &regions.sets[0]);
+        regions.nodes.push(regions.cluster.start_at(addr(number), builder).await);
+    }
+    sleep(10 * SECOND).await;
+    assert_eq!(regions.exchanges().await.0, 0, "after three starts");
+
+    for number in 4..12 {
+        if number < 8 {
+            regions.nodes[number].leave(5 * SECOND).await.unwrap();
+        } else {
+            regions.cluster.network().crash(addr(number));
+        }
+        regions.nodes[number].shutdown().await;
+        sleep(3 * SECOND).await;
+        let builder = builder(number, &regions.sets[number]);
+        regions.nodes[number] = regions.cluster.start_at(addr(number), builder).await;
+        sleep(10 * SECOND).await;
+        assert_eq!(regions.exchanges().await.0, 0, "after restarting n{number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_budget_holds_three_waves_and_then_counts_a_stopped_repair() {
+    let regions = Setup { encoding: Encoding::Noisy, ..NINE }.start(false).await;
+    // Practically no exchange is periodic, and the budget doesn't refill.
+    for (number, node) in regions.nodes.iter().enumerate() {
+        let mut protocol = NINE.config(number).protocol;
+        protocol.push_pull_interval = 36_000 * SECOND;
+        node.reconfigure(protocol).await.unwrap();
+    }
+
+    for cut in 1..=6 {
+        regions.sets[1].entries.lock().unwrap().insert(1 + cut);
+        regions.cut(10 * SECOND).await;
+        if cut <= 3 {
+            let lag = regions.lag(2 + usize::from(cut)).await;
+            assert!(lag <= 5 * SECOND, "{lag:?} after cut {cut}");
+        }
+        sleep(30 * SECOND).await;
+
+        let mut stopped = 0;
+        for node in &regions.nodes {
+            stopped += node.stats().await.unwrap().user_state_repairs_stopped;
+        }
+        assert!(cut > 1 || stopped == 0, "{stopped} stopped in the first cut");
+        assert!(cut < 6 || (1..=9).contains(&stopped), "{stopped} stopped in all");
+    }
+}
+
+/// Has one entry per member, and deletes it when the member is gone.
+struct Owned(Mutex<BTreeSet<String>>);
+
+impl Delegate for Owned {
+    fn local_state(&self, _: bool) -> Bytes {
+        Vec::from_iter(self.0.lock().unwrap().clone()).join(" ").into()
+    }
+
+    fn merge_remote_state(&self, state: Bytes, _: bool) {
+        self.0.lock().unwrap().extend(str::from_utf8(&state).unwrap().split(' ').map(String::from));
+    }
+
+    fn notify_leave(&self, member: &Member) {
+        self.0.lock().unwrap().remove(member.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_that_was_deleted_with_its_member_returns_with_it() {
+    let cluster = Cluster::in_memory(1);
+    let (mut nodes, mut tables) = (Vec::new(), Vec::new());
+    for number in 0..3 {
+        let table = Arc::new(Owned(Mutex::new([format!("n{number}")].into())));
+        nodes.push(cluster.start_and_join(number, builder(number).shared_delegate(table.clone())).await);
+        tables.push(table);
+    }
+
+    let sizes = || Vec::from_iter(tables.iter().map(|table| table.0.lock().unwrap().len()));
+    for time in 0..4 {
+        sleep(300 * SECOND).await;
+        cluster.network().partition(&[addr(0), addr(1)], &[addr(2)]);
+        sleep(40 * SECOND).await;
+        assert_eq!(sizes()[..2], [2, 2]);
+
+        cluster.network().heal();
+        while nodes.iter().any(|node| node.member_count() < 3) {
+            sleep(SECOND / 10).await;
+        }
+        sleep(5 * SECOND).await;
+        assert_eq!(sizes(), [3, 3, 3], "after return {time}");
+    }
 }
