@@ -278,7 +278,7 @@ async fn key_rotations_fail_no_call_with_a_short_timeout() {
                 // The server, the client and a third member each lead a rotation.
                 for node in &distant.nodes {
                     sleep(17 * SECOND).await;
-                    keys(node).rotate().await.unwrap();
+                    keys(node).forced().rotate().await.unwrap();
                 }
             };
             let (failed, ()) = tokio::join!(distant.count_short_timeouts(pause, calls), rotations);

@@ -269,7 +269,7 @@ async fn requests_continue_during_a_key_rotation() {
     }));
     let (answers, rotation) = tokio::join!(calls, async {
         sleep(secs(1)).await;
-        nodes[2].keys().unwrap().rotate().await
+        nodes[2].keys().unwrap().forced().rotate().await
     });
     rotation.unwrap();
     answers.unwrap();

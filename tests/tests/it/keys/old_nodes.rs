@@ -149,6 +149,6 @@ async fn the_leave_of_a_seed_counts_although_another_name_has_failed_at_its_addr
     successor.shutdown().await;
     sleep(120 * SECOND).await;
 
-    cluster.keys(0).rotate_to(key(2)).await.unwrap();
+    cluster.keys(0).with_grace(Duration::ZERO).rotate_to(key(2)).await.unwrap();
     assert!(cluster.all_hold(&[fingerprint(2)]));
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use memberlist::security::{KeySize, SecretKey};
 use memberlist::transport::memory::LinkConfig;
 use memberlist::{Builder, Config, Encryption, KeyFailure, KeysError, NodeState, WireFormat};
 use memberlist_tests::keys::{fingerprint, held, key, keyring, keys};
@@ -93,7 +94,8 @@ async fn simultaneous_rotations_succeed_if_they_are_repeated() {
     async fn until_done(node: &TestNode, wait: u64) {
         tokio::time::sleep(Duration::from_millis(wait)).await;
         for _ in 0..30 {
-            if keys(node).rotate().await.is_ok() {
+            let new = SecretKey::generate(KeySize::Bits256).unwrap();
+            if keys(node).rotate_to(new).await.is_ok() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(500)).await;

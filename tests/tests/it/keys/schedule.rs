@@ -171,8 +171,9 @@ async fn rotate_with_churn(members: usize) {
     for round in 0..3 {
         let first = cluster.members[&0].clone();
         let began = Instant::now();
-        let rotation =
-            tokio::spawn(async move { (first.keys().unwrap().rotate().await, began.elapsed()) });
+        let rotation = tokio::spawn(async move {
+            (first.keys().unwrap().with_grace(Duration::ZERO).rotate().await, began.elapsed())
+        });
         while !rotation.is_finished() {
             fs::copy(cluster.keyring_file(0), cluster.keyring_file(next)).unwrap();
             cluster.start_member(next).await;

@@ -1,5 +1,7 @@
 //! Ordinary operation, and single events that need no operator.
 
+use std::time::Duration;
+
 use memberlist::protocol::DropReason;
 use memberlist::{Builder, Config, Encryption, NodeState};
 use memberlist_tests::cluster::until_state;
@@ -34,7 +36,7 @@ pub(super) async fn joins_leaves_and_a_key_rotation_raise_no_alert() -> Scraper 
     until_state(&[&nodes[0], &nodes[1], &new], "n2", NodeState::Left).await;
     scraper.run(1).await;
 
-    keys(&new).rotate_to(key(2)).await.unwrap();
+    keys(&new).with_grace(Duration::ZERO).rotate_to(key(2)).await.unwrap();
     scraper.run(12).await;
     scraper
 }
