@@ -75,11 +75,8 @@ pub enum StartError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BroadcastError {
-    /// The payload fits no packet.
-    #[error(
-        "a payload of {len} bytes doesn't fit in a packet; the limit is {limit}. Send it as a \
-         reliable message"
-    )]
+    /// The payload fits no packet, or exceeds the limit of broadcasts that members pull.
+    #[error("a payload of {len} bytes exceeds the limit of {limit}; send it as a reliable message")]
     TooLarge {
         /// The length of the payload in bytes.
         len: usize,

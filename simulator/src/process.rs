@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use memberlist_protocol::wire::Room;
 use memberlist_protocol::{
     Config, Membership, NodeId, OperationId, Peer, StreamEnd, StreamRequest, StreamResponse,
@@ -81,8 +82,8 @@ pub(crate) struct PendingRequest {
     pub(crate) timeout: Duration,
     /// The sequence number, if the request is a ping.
     pub(crate) ping: Option<u32>,
-    /// Whether the request is a pull of member state.
-    pub(crate) is_pull: bool,
+    /// Wraps the response, if the request is a pull.
+    pub(crate) pulled: Option<fn(Bytes) -> StreamResponse>,
     /// The exchange, if the request is about application states.
     pub(crate) user_state: Option<Asking>,
 }

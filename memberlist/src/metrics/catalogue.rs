@@ -195,6 +195,14 @@ pub(super) const ROWS: &[Row] = &[
         ],
     )
     .help("1 while this node is alone and cannot join its seeds: rejected, unreachable, invalid"),
+    counter("memberlist.broadcasts.pulled", |s| s.broadcasts_pulled)
+        .help("user broadcasts that arrived in a pull, because they were missed or large"),
+    counter("memberlist.broadcasts.pulls", |s| s.broadcast_pulls)
+        .help("pulls of user broadcasts, started by this node"),
+    counter("memberlist.broadcasts.pulls_failed", |s| s.broadcast_pulls_failed)
+        .help("pulls of user broadcasts that failed"),
+    counter("memberlist.broadcasts.state_fetches", |s| s.broadcast_state_fetches)
+        .help("application states requested in place of broadcasts that no log had"),
     counter("memberlist.broadcasts.repeated", |s| s.broadcasts_repeated)
         .help("duplicates of user broadcasts; most broadcasts arrive more than once"),
     counter_list("memberlist.messages.delayed", &[], || {

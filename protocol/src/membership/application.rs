@@ -62,6 +62,12 @@ pub trait Application {
         Vec::new()
     }
 
+    /// Returns how many bytes of missed broadcasts the application can take now. While this is 0,
+    /// the state machine pulls none.
+    fn message_room(&self) -> usize {
+        usize::MAX
+    }
+
     /// Returns whether the caller carries out
     /// [`StreamRequestKind::Watch`](crate::StreamRequestKind::Watch) and
     /// [`Dial`](crate::StreamRequestKind::Dial), over streams that show the end of a process.

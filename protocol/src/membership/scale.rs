@@ -41,8 +41,8 @@ pub(crate) fn generations(fan_out: usize, n: usize) -> u32 {
 /// Returns how many times we send each user broadcast.
 ///
 /// This is the update limit, but at least `ln n + 10`, or once per other member in smaller
-/// clusters. That leaves a one in 10,000 chance that a member misses it. Unlike updates, missed
-/// broadcasts aren't recovered by delta sync or push/pull.
+/// clusters. That leaves a one in 10,000 chance that a member misses it. Broadcasts that members
+/// can catch up on are sent less often.
 pub(crate) fn user_broadcast_limit(update_limit: u32, n: usize) -> u32 {
     let wanted = ln(n.max(1) as f64).ceil() as u32 + 10;
     update_limit.max(others(n).min(wanted))

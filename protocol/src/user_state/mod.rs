@@ -88,6 +88,11 @@ impl Request {
         Some(Self { question: Question { from, to, own, held: merged }, state })
     }
 
+    /// Starts an exchange that offers no state, and only fetches the peer's.
+    pub fn fetch(from: NodeId, to: NodeId) -> Self {
+        Self { question: Question { from, to, own: None, held: None }, state: Bytes::new() }
+    }
+
     /// Returns the body of the first request.
     pub fn body(&self) -> Bytes {
         self.question.encode().into()

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use memberlist_protocol::user_state::Request;
 use memberlist_protocol::{StreamRequest, StreamRequestKind, StreamResponse};
 
 use super::events::Event;
@@ -89,6 +90,9 @@ impl<W: Watch> World<W> {
                 let process = &self.processes[id as usize];
                 process.application.ask(&process.name, name)
             }
+            (StreamRequestKind::FetchUserState, Some(name)) => {
+                Some(Request::fetch(self.processes[id as usize].name.clone(), name.clone()))
+            }
             _ => None,
         };
         if kind == StreamRequestKind::UserState && asked.is_none() {
@@ -119,9 +123,13 @@ impl<W: Watch> World<W> {
             peer: (id, 0),
             before: Before { asking: process.application.updates().clone(), ..Before::default() },
         });
-        let is_pull = matches!(kind, StreamRequestKind::MemberState { .. });
+        let pulled: Option<fn(_) -> _> = match kind {
+            StreamRequestKind::MemberState { .. } => Some(StreamResponse::MemberState),
+            StreamRequestKind::CatchUp { .. } => Some(StreamResponse::CatchUp),
+            _ => None,
+        };
         let pending =
-            PendingRequest { id: operation, peer: to.clone(), timeout, ping, is_pull, user_state };
+            PendingRequest { id: operation, peer: to.clone(), timeout, ping, pulled, user_state };
         process.pending_requests.insert(exchange, pending);
         let life = Some(process.life);
         let unanswered = |refused| Event::Arrive {

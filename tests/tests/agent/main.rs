@@ -293,7 +293,6 @@ fn help_and_version_succeed() {
 fn invalid_commands_have_one_error_each_and_change_nothing() {
     let [mut a, mut b] = cluster(["a", "b"], &["--preset", "local", "--meta", "as it was"]);
     let meta = format!("meta {}", "m".repeat(513));
-    let broadcast = format!("broadcast {}", "b".repeat(2000));
     let cases = [
         ("frobnicate", None, "frobnicate"),
         ("MEMBERS", None, "MEMBERS"),
@@ -302,7 +301,6 @@ fn invalid_commands_have_one_error_each_and_change_nothing() {
         ("quit b", Some("quit"), "too many arguments"),
         ("broadcast", Some("broadcast"), "TEXT"),
         ("broadcast   ", Some("broadcast"), "TEXT"),
-        (&broadcast, Some("broadcast"), "2000 bytes"),
         ("send", Some("send"), "NAME"),
         ("send b", Some("send"), "TEXT"),
         ("send nobody hello", Some("send"), "nobody"),

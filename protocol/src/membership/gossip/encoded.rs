@@ -94,7 +94,7 @@ impl Encoded {
     }
 
     /// Returns the native encoding, or the encoding in Go's format if there is no native one.
-    pub(super) fn any(&self) -> &[u8] {
+    pub(crate) fn any(&self) -> &[u8] {
         let parts = [Dialect::Native, Dialect::Hashicorp].map(|dialect| self.get(dialect));
         match parts.into_iter().flatten().next() {
             Some(Part::Encoded(bytes)) => bytes,

@@ -84,8 +84,8 @@ impl Membership {
     /// would never stop.
     fn drop_what_fits_no_packet(&mut self) {
         let most = self.io.largest_part_bytes();
-        let dropped =
-            self.gossip.drop_longer_than(most, &mut self.io) + self.user.drop_longer_than(most);
+        let dropped = self.gossip.drop_longer_than(most, &mut self.io)
+            + self.user.drop_longer_than(most, self.all_catch_up());
         self.count_drops(DropReason::TooLargeToSend, dropped);
     }
 

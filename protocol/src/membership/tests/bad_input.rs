@@ -477,6 +477,7 @@ fn a_broadcast_that_fits_no_packet_is_delivered_but_not_queued() {
         hops: 0,
         priority: 0,
         payload: &payload,
+        kind: crate::message::BroadcastKind::Unlogged,
     };
     one.receive(1, &[Message::Broadcast(broadcast)]);
     assert_eq!(one.event_names(), ["user message"]);

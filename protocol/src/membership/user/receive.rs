@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use super::queue::Priority;
 use crate::membership::Membership;
-use crate::message::{Broadcast, Message};
+use crate::message::{Broadcast, BroadcastKind, Message};
 use crate::node::NodeId;
 use crate::stats::DropReason;
 
@@ -26,17 +26,11 @@ impl Membership {
         broadcast: &Broadcast<'_>,
         now: Instant,
     ) {
-        let Broadcast { origin, epoch, sequence, hops, payload, .. } = *broadcast;
+        let Broadcast { origin, hops, .. } = *broadcast;
         let Ok(id) = NodeId::new(origin) else { return self.count_drop(DropReason::BadName) };
-        let members = &self.members;
-        let is_member = |name: &NodeId| members.position(name.as_str()).is_some();
-        // Our own broadcasts can be forwarded back to us, and count as duplicates.
-        if self.is_self(origin) || !self.user.seen.insert(&id, epoch, sequence, is_member) {
-            self.stats.broadcasts_repeated += 1;
+        if !self.take_broadcast(from, &id, broadcast, now, now) {
             return;
         }
-        self.deliver(from, Some(id), payload);
-
         if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.local.has_left() {
             return;
         }
@@ -48,6 +42,36 @@ impl Membership {
         };
         let next = Broadcast { hops: hops + 1, ..*broadcast };
         let encoded = self.io.encode(&Message::Broadcast(next));
-        self.forward_broadcast(encoded, priority, from, now);
+        self.forward_broadcast(encoded, broadcast.kind, priority, from, now);
+    }
+
+    /// Logs a broadcast, and delivers it unless we have its replacement. Returns whether it is new.
+    pub(super) fn take_broadcast(
+        &mut self,
+        from: SocketAddr,
+        origin: &NodeId,
+        broadcast: &Broadcast<'_>,
+        sent_at: Instant,
+        now: Instant,
+    ) -> bool {
+        // Log duplicates too, because a member that can't catch up strips the kind from its copy.
+        let is_logged = broadcast.kind != BroadcastKind::Unlogged && self.own_record().catches_up();
+        let is_current = !is_logged || self.user.log.insert(origin, broadcast, sent_at, now);
+
+        let Broadcast { epoch, sequence, payload, .. } = *broadcast;
+        let members = &self.members;
+        let is_member = |name: &NodeId| members.position(name.as_str()).is_some();
+        // Our own broadcasts can be forwarded back to us, and count as duplicates.
+        if self.is_self(origin) || !self.user.seen.insert(origin, epoch, sequence, is_member) {
+            self.stats.broadcasts_repeated += 1;
+            return false;
+        }
+        if !is_logged {
+            self.user.unlogged_at = Some(now);
+        }
+        if is_current {
+            self.deliver(from, Some(origin.clone()), payload);
+        }
+        true
     }
 }

@@ -126,6 +126,7 @@ fn updates_have_exact_bytes() {
         hops: 3,
         priority: 2,
         payload: b"hi",
+        kind: crate::message::BroadcastKind::Unlogged,
     };
     check(Message::Broadcast(broadcast), "09 15 fc00000100 fd0000000001000000 03 02 0162 026869");
 }

@@ -9,7 +9,8 @@ use proptest::prelude::*;
 
 use crate::extensions::{Extensions, MAX_EXTENSION_BYTES};
 use crate::message::{
-    Ack, Alive, Broadcast, Dead, IndirectPing, Message, Nack, Ping, PingSource, Suspect,
+    Ack, Alive, Broadcast, BroadcastKind, Dead, IndirectPing, Message, Nack, Ping, PingSource,
+    Suspect,
 };
 use crate::node::{Node, NodeId, NodeState, Versions, canonical};
 use crate::wire::Dialect;
@@ -64,6 +65,11 @@ impl Sample {
                 sequence: u64::from(self.number) << 16,
                 hops: self.versions.len() as u8,
                 priority: u8::from(self.flag),
+                kind: if self.flag {
+                    BroadcastKind::Named([7; 5])
+                } else {
+                    BroadcastKind::Unlogged
+                },
                 payload: &self.bytes,
             }),
             _ => Message::User(&self.bytes),

@@ -164,8 +164,8 @@ async fn packets_carry_messages_to_one_member(setup: Setup) {
     a.send("b", vec![2; limit]).await.unwrap();
     assert_eq!(next(&mut messages).await.payload, vec![2; limit]);
 
-    let limit = match a.broadcast(vec![3; 1400]).await {
-        Err(SendError::Broadcast(BroadcastError::TooLarge { len: 1400, limit })) => limit,
+    let limit = match a.broadcast(vec![3; 66_000]).await {
+        Err(SendError::Broadcast(BroadcastError::TooLarge { len: 66_000, limit })) => limit,
         other => panic!("{other:?}"),
     };
     a.broadcast(vec![3; limit]).await.unwrap();

@@ -2,6 +2,7 @@
 
 mod basics;
 mod callbacks;
+mod catch_up;
 mod delivery;
 pub(crate) mod distance;
 mod early_copies;

@@ -377,7 +377,9 @@ async fn an_entry_that_was_deleted_with_its_member_returns_with_it() {
     let (mut nodes, mut tables) = (Vec::new(), Vec::new());
     for number in 0..3 {
         let table = Arc::new(Owned(Mutex::new([format!("n{number}")].into())));
-        nodes.push(cluster.start_and_join(number, builder(number).shared_delegate(table.clone())).await);
+        nodes.push(
+            cluster.start_and_join(number, builder(number).shared_delegate(table.clone())).await,
+        );
         tables.push(table);
     }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use memberlist::protocol::{BroadcastError, DropReason};
-use memberlist::{Builder, Finding, Messages, SendError, StartError, Transport};
+use memberlist::{
+    Builder, Finding, Messages, Priority, Relation, SendError, StartError, Transport,
+};
 use memberlist_tests::cluster::{addr, join_all};
 use memberlist_tests::{Cluster, Setup, TestNode, agree, quick, within};
 use rand::rngs::StdRng;
@@ -31,14 +33,16 @@ async fn two(cluster: &Cluster) -> ([TestNode; 2], Messages) {
 async fn messages_up_to_the_limit_of_the_transport_arrive() {
     let cluster = Cluster::in_memory(1);
     cluster.network().set_max_packet_bytes(1200);
-    let ([a, _b], mut messages) = two(&cluster).await;
+    let ([a, b], mut messages) = two(&cluster).await;
     let to_one = refused(a.send("b", vec![0; 1300]).await);
-    let to_all = refused(a.broadcast(vec![0; 1300]).await);
+    let in_one_packet = Relation::Invalidating(Box::new(|_| false));
+    let to_all = refused(a.broadcast_with(vec![0; 1300], in_one_packet, Priority::Normal).await);
     a.send("b", vec![0; to_one]).await.unwrap();
     assert_eq!(within("a message", messages.next()).await.unwrap().payload.len(), to_one);
     a.broadcast(vec![0; to_all]).await.unwrap();
     assert_eq!(within("a broadcast", messages.next()).await.unwrap().payload.len(), to_all);
     assert_eq!(a.stats().await.unwrap().drops(DropReason::TooLargeToSend), 0);
+    assert_eq!(b.stats().await.unwrap().broadcasts_pulled, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,346 @@
+//! Pulls the broadcasts that this node has missed, and those that are too large for a packet.
+//!
+//! A node that is behind a peer's [heads](super::heads) pulls the rest from that peer's
+//! [log](super::log), and then announces its new heads. Only news is announced, so this ends by
+//! itself. Pulled broadcasts aren't forwarded, since they would look new, and so reach joiners.
+//!
+//! The peer's application state covers what its log can't supply: broadcasts that have expired, or
+//! that are older than our join. The seed's state has usually covered the latter already, but only
+//! the seed can tell which ones it had, so the first pull goes there.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use super::UserBroadcasts;
+use super::log::{Gap, MAX_AGE};
+use crate::membership::io::exchange::Purpose;
+use crate::membership::rate::Doubling;
+use crate::membership::{Membership, OperationId, StreamRequestKind, StreamResponse};
+use crate::message::{Broadcast, BroadcastKind};
+use crate::node::{NodeId, Peer};
+use crate::wire::catch_up::{Head, Held, MAX_ITEMS, Pull, Pulled, PulledRun, Range, RunKey};
+
+/// The size of a response, unless the application has less room or pulls have failed.
+pub(super) const MAX_PULL_BYTES: usize = 1 << 20;
+/// Limits the ranges above a gap that a pull lists for each run.
+const MAX_RANGES: usize = 64;
+const MAX_WANTS: usize = 16;
+/// How many pulls may run while the earlier ones are stalled.
+const MAX_PULLS: usize = 4;
+/// Starts at `gossip_interval`. The limit is low, so that a healed link is used within seconds.
+const BACKOFF: Doubling = Doubling(3);
+/// After this many failures in a row, we leave a gap to the periodic exchanges. The peer's state may
+/// be too large to ever arrive.
+const MAX_COVER_FAILURES: u32 = 3;
+
+/// A peer that was ahead of us.
+#[derive(Debug)]
+struct Want {
+    peer: Peer,
+    heads: Vec<Head>,
+    /// Whether it may be ahead in other runs too.
+    is_sample: bool,
+    since: Instant,
+}
+
+/// A fetch of a peer's application state, and the runs in which it covers a gap.
+#[derive(Debug, Default)]
+struct Cover(BTreeMap<RunKey, Covered>);
+
+#[derive(Debug)]
+struct Covered {
+    last_of_gap: u64,
+    through: u64,
+    head: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    /// When our join began. We take no broadcasts from before.
+    joined_at: Instant,
+    has_joined: bool,
+    /// The member whose application state we got at our join.
+    seed: Option<NodeId>,
+    has_asked_seed: bool,
+    /// Newest first.
+    wants: VecDeque<Want>,
+    running: Vec<(OperationId, Want)>,
+    pulled_at: Instant,
+    /// Pulls in a row that brought nothing.
+    failures: u32,
+    retry_at: Instant,
+    cover: Cover,
+    cover_failures: u32,
+}
+
+impl CatchUp {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            joined_at: now,
+            has_joined: false,
+            seed: None,
+            has_asked_seed: false,
+            wants: VecDeque::new(),
+            running: Vec::new(),
+            pulled_at: now,
+            failures: 0,
+            retry_at: now,
+            cover: Cover::default(),
+            cover_failures: 0,
+        }
+    }
+}
+
+impl UserBroadcasts {
+    pub(crate) fn note_join_attempt(&mut self, now: Instant) {
+        if !self.catch_up.has_joined {
+            self.catch_up.joined_at = now;
+        }
+    }
+
+    /// Notes an exchange of states with another node. Only the first one since our start or our
+    /// leave is our join.
+    pub(crate) fn note_merge(&mut self, with: Option<&NodeId>) {
+        if !std::mem::replace(&mut self.catch_up.has_joined, true) {
+            self.catch_up.seed = with.cloned();
+            self.catch_up.has_asked_seed = false;
+        }
+    }
+
+    pub(crate) fn note_leave(&mut self) {
+        self.catch_up.has_joined = false;
+        self.catch_up.wants.clear();
+    }
+
+    /// Returns whether a head is beyond what we have, in a run that doesn't wait for a state.
+    pub(super) fn lacks(&self, head: &Head) -> bool {
+        head.through > self.log.through(head.run) && !self.catch_up.cover.0.contains_key(&head.run)
+    }
+
+    fn held(&self, run: RunKey) -> Held {
+        let through = self.log.through(run);
+        let mut ranges: Vec<Range> = Vec::new();
+        for (sequence, _) in self.log.entries(run, through.saturating_add(1)..=u64::MAX) {
+            match ranges.last_mut() {
+                Some(range) if range.last + 1 == sequence => range.last = sequence,
+                _ => ranges.push(Range { first: sequence, last: sequence }),
+            }
+        }
+        ranges.truncate(MAX_RANGES);
+        Held { head: Head { run, through }, ranges }
+    }
+}
+
+impl Membership {
+    /// Remembers that a peer is ahead of us.
+    pub(super) fn want_broadcasts(&mut self, peer: Peer, heads: Vec<Head>, is_sample: bool) {
+        if heads.is_empty() || self.local.has_left() || !self.own_record().catches_up() {
+            return;
+        }
+        let catch_up = &mut self.user.catch_up;
+        // If we forget a peer's heads, ask for all runs instead.
+        let is_sample = is_sample || catch_up.wants.len() >= MAX_WANTS;
+        catch_up.wants.truncate(MAX_WANTS - 1);
+        catch_up.wants.push_front(Want { peer, heads, is_sample, since: self.clock });
+    }
+
+    /// Starts a pull if one is wanted, unless another is making progress.
+    pub(super) fn continue_catch_up(&mut self, now: Instant) {
+        let catch_up = &self.user.catch_up;
+        let is_stalled = catch_up.pulled_at + self.config.probe_timeout <= now;
+        let is_busy = catch_up.running.len() >= if is_stalled { MAX_PULLS } else { 1 };
+        if catch_up.wants.is_empty() || is_busy || now < catch_up.retry_at {
+            return;
+        }
+        // A pulled broadcast that finds the application's queue full would be lost for good.
+        let room = self.app.message_room();
+        if room == 0 {
+            return;
+        }
+        let Some(want) = self.next_want() else { return };
+
+        // This peer probably also has what the others have mentioned.
+        let catch_up = &self.user.catch_up;
+        let wants = || catch_up.wants.iter().chain([&want]);
+        let wants_all = wants().any(|want| want.is_sample);
+        let mut runs: BTreeSet<_> = wants().flat_map(|it| &it.heads).map(|it| it.run).collect();
+        if wants_all {
+            runs.extend(self.user.log.runs().keys());
+        }
+        let pull = Pull {
+            client: self.local.id(),
+            wants_all,
+            // Allow for the time until the request arrives.
+            max_age: now.saturating_duration_since(catch_up.joined_at) + self.config.probe_timeout,
+            // A slow link may have made the earlier pulls time out.
+            max_bytes: room.min(MAX_PULL_BYTES >> (2 * catch_up.failures.min(3))) as u64,
+            runs: runs.into_iter().take(MAX_ITEMS).map(|run| self.user.held(run)).collect(),
+        };
+
+        let kind = StreamRequestKind::CatchUp { body: pull.encode().into() };
+        let id = self.start_exchange(want.peer.clone(), kind, Purpose::CatchUp);
+        self.stats.broadcast_pulls += 1;
+        self.user.catch_up.pulled_at = now;
+        self.user.catch_up.running.push((id, want));
+    }
+
+    /// Takes the newest want that is still open.
+    fn next_want(&mut self) -> Option<Want> {
+        let mut want = self.user.catch_up.wants.pop_front()?;
+        loop {
+            want.heads.retain(|head| self.user.lacks(head));
+            if !want.heads.is_empty() {
+                break;
+            }
+            want = self.user.catch_up.wants.pop_front()?;
+        }
+
+        let catch_up = &mut self.user.catch_up;
+        let is_first = !std::mem::replace(&mut catch_up.has_asked_seed, true);
+        let seed = catch_up.seed.as_ref().and_then(|seed| self.members.get(seed));
+        match seed.filter(|seed| is_first && seed.state().is_live() && seed.catches_up()) {
+            Some(seed) => {
+                let since = want.since;
+                catch_up.wants.push_front(want);
+                Some(Want { peer: Peer::of(&seed.node), heads: Vec::new(), is_sample: true, since })
+            }
+            None => Some(want),
+        }
+    }
+
+    pub(crate) fn catch_up_answered(
+        &mut self,
+        id: OperationId,
+        response: StreamResponse,
+        now: Instant,
+    ) {
+        let running = &mut self.user.catch_up.running;
+        let Some(at) = running.iter().position(|(pull, _)| *pull == id) else { return };
+        let (_, mut want) = running.swap_remove(at);
+
+        let pulled = match &response {
+            StreamResponse::CatchUp(body) => {
+                Pulled::decode(body).map_err(|error| self.count_drop(error.reason())).ok()
+            }
+            _ => None,
+        };
+        self.stats.broadcast_pulls_failed += u64::from(pulled.is_none());
+        let has_progress = pulled.is_some_and(|pulled| self.take_pulled(&want.peer, pulled, now));
+
+        want.heads.retain(|head| self.user.lacks(head));
+        let may_retry = self.is_live(&want.peer) && now < want.since + MAX_AGE;
+        let catch_up = &mut self.user.catch_up;
+        if has_progress || want.heads.is_empty() {
+            catch_up.failures = 0;
+            catch_up.retry_at = now;
+        } else {
+            // After one failure, try the next peer at once.
+            if let Some(doublings) = catch_up.failures.checked_sub(1) {
+                catch_up.retry_at = now + BACKOFF.delay(self.config.gossip_interval, doublings);
+            }
+            catch_up.failures = catch_up.failures.saturating_add(1);
+            if may_retry && catch_up.wants.len() < MAX_WANTS {
+                catch_up.wants.push_back(want);
+            }
+        }
+        self.continue_catch_up(now);
+    }
+
+    /// Applies the response to a pull, and returns whether it had anything new.
+    fn take_pulled(&mut self, peer: &Peer, pulled: Pulled<'_>, now: Instant) -> bool {
+        let ago = |age| now.checked_sub(age).unwrap_or(now);
+        let mut has_progress = false;
+        let mut with_news = Vec::new();
+        let mut rest = Vec::new();
+        let mut cover = Cover::default();
+        for part in &pulled.runs {
+            let Ok(origin) = NodeId::new(part.origin) else { continue };
+            let news_at = part.gap.as_ref().map_or(now, |gap| ago(gap.age));
+            let Some(run) = self.user.log.open(&origin, part.epoch, news_at) else { continue };
+            let before = self.user.log.through(run);
+            self.take_entries(peer, &origin, part, now);
+
+            match part.gap.as_ref().filter(|gap| gap.last > self.user.log.through(run)) {
+                Some(gap) if !self.is_covered_by_join(peer, gap.age, now) => {
+                    let PulledRun { through, head, .. } = *part;
+                    cover.0.insert(run, Covered { last_of_gap: gap.last, through, head });
+                }
+                gap => {
+                    let gap = gap.map(|gap| Gap { last: gap.last, since: ago(gap.age) });
+                    self.user.log.adopt(Head { run, through: part.through }, gap);
+                    rest.push(Head { run, through: part.head });
+                }
+            }
+
+            let has_advanced = self.user.log.through(run) > before;
+            has_progress |= has_advanced;
+            if has_advanced && !part.entries.is_empty() {
+                self.user.log.settle((run, part.through), now);
+                with_news.push(run);
+            }
+        }
+
+        self.announce_heads(&with_news, peer.clone(), now);
+        rest.retain(|head| has_progress && self.user.lacks(head));
+        self.want_broadcasts(peer.clone(), rest, false);
+
+        // Fetch one state at a time. Further heads bring up the other gaps again.
+        if !cover.0.is_empty() && self.user.catch_up.cover.0.is_empty() {
+            self.user.catch_up.cover = cover;
+            self.stats.broadcast_state_fetches += 1;
+            self.start_exchange(peer.clone(), StreamRequestKind::FetchUserState, Purpose::Cover);
+            return true;
+        }
+        has_progress
+    }
+
+    fn take_entries(&mut self, peer: &Peer, origin: &NodeId, part: &PulledRun<'_>, now: Instant) {
+        for entry in part.entries.iter().filter(|entry| entry.kind != BroadcastKind::Unlogged) {
+            let broadcast = Broadcast {
+                origin,
+                epoch: part.epoch,
+                sequence: entry.sequence,
+                hops: 0,
+                priority: 0,
+                payload: entry.payload,
+                kind: entry.kind,
+            };
+            let sent_at = now.checked_sub(entry.age).unwrap_or(now);
+            if self.take_broadcast(peer.addr, origin, &broadcast, sent_at, now) {
+                self.stats.broadcasts_pulled += 1;
+                // On average, each member serves one copy. Paying for it limits all senders together.
+                self.charge_rounds(entry.payload.len(), sent_at);
+            }
+        }
+    }
+
+    /// Returns whether the state from our join includes broadcasts that `peer` has had for `age`.
+    fn is_covered_by_join(&self, peer: &Peer, age: Duration, now: Instant) -> bool {
+        let catch_up = &self.user.catch_up;
+        // The seed may have been cut off from another peer, for as long as logs reach back.
+        let margin = if peer.name == catch_up.seed { Duration::ZERO } else { MAX_AGE };
+        age >= now.saturating_duration_since(catch_up.joined_at) + margin
+    }
+
+    pub(crate) fn cover_answered(&mut self, peer: Peer, response: StreamResponse, now: Instant) {
+        let Cover(runs) = std::mem::take(&mut self.user.catch_up.cover);
+        let mut is_done = true;
+        if let StreamResponse::Failed(error) = response {
+            self.user_state_failed(error);
+            self.user.catch_up.cover_failures += 1;
+            is_done = self.user.catch_up.cover_failures >= MAX_COVER_FAILURES;
+        }
+
+        if is_done {
+            self.user.catch_up.cover_failures = 0;
+            for (&run, covered) in &runs {
+                let gap = Gap { last: covered.last_of_gap, since: now };
+                self.user.log.adopt(Head { run, through: covered.through }, Some(gap));
+            }
+            self.announce_heads(&Vec::from_iter(runs.keys().copied()), peer.clone(), now);
+        }
+        let rest = runs.iter().map(|(&run, covered)| Head { run, through: covered.head });
+        self.want_broadcasts(peer, rest.collect(), false);
+        self.continue_catch_up(now);
+    }
+}

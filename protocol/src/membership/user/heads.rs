@@ -1,0 +1,178 @@
+//! Tells members how far this node has each origin's broadcasts, so that they notice what they lack.
+//!
+//! Pings and acks carry the newest *heads*: the number through which the sender has every broadcast
+//! of a run. Unlike digests, heads still compare while broadcasts keep coming. A member that was
+//! unreachable gets them at once, and a node that has pulled broadcasts announces its new ones.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::log::{MAX_AGE, Run, run_key};
+use super::rounds::MAX_DELAY;
+use crate::membership::Membership;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::io::received::Received;
+use crate::membership::peers::SUCCESSORS;
+use crate::membership::table::members::{Members, Record};
+use crate::message::{Message, MessageKind};
+use crate::node::{NodeId, Peer};
+use crate::run_id::RunId;
+use crate::wire::PacketWriter;
+use crate::wire::catch_up::{Head, Heads, RunKey};
+
+/// How long pings and acks carry a head.
+const SHOWN_FOR: Duration = Duration::from_secs(25);
+const MAX_HEADS: usize = 64;
+/// The size of a head whose number is below 2^32.
+const HEAD_BYTES: usize = 13;
+/// Broadcasts count as frequent while this many have arrived within [`FREQUENT_WITHIN`]. The state
+/// then tends to change during a repair wave, which keeps the wave from ending.
+const FREQUENT_COUNT: usize = 12;
+const FREQUENT_WITHIN: Duration = Duration::from_secs(60);
+
+/// Returns whether the process that sent a run is still a member.
+pub(super) fn is_running(members: &Members, run: &Run) -> bool {
+    let listed = members.get(&run.origin).filter(|record| record.state().is_live());
+    listed.is_some_and(|record| record.node.run_id() == Some(RunId::new(run.epoch)))
+}
+
+impl Membership {
+    pub(super) fn own_run(&self) -> RunKey {
+        run_key(self.local.id(), self.user.epoch)
+    }
+
+    /// Returns whether every live member, including this one, pulls the broadcasts that it misses.
+    pub(crate) fn all_catch_up(&self) -> bool {
+        self.members.without_catch_up() == 0
+    }
+
+    /// Returns a live member that keeps this node from sending broadcasts above one packet.
+    #[doc(hidden)]
+    pub fn member_without_catch_up(&self) -> Option<&NodeId> {
+        let lacks = |record: &&Record| record.state().is_live() && !record.catches_up();
+        self.members.iter().filter(|_| self.logs_own_broadcasts()).find(lacks).map(|it| &it.id)
+    }
+
+    /// Returns whether catch-up replaces the repair of the application's state after an outage.
+    pub(crate) fn relies_on_catch_up(&self, now: Instant) -> bool {
+        let is_recent = |at: Option<Instant>, age| at.is_some_and(|at| now < at + age);
+        is_recent(self.user.log.arrival_of_last(FREQUENT_COUNT), FREQUENT_WITHIN)
+            && !is_recent(self.user.unlogged_at, MAX_AGE)
+            && self.all_catch_up()
+    }
+
+    /// Brings the heads up to date. They leave out broadcasts that gossip may still deliver.
+    pub(super) fn settle_log(&mut self, now: Instant) {
+        self.user.log.settle_older(self.config.gossip_interval.saturating_add(MAX_DELAY), now);
+    }
+
+    /// Does the periodic work of catch-up.
+    pub(crate) fn catch_up_tick(&mut self, now: Instant) {
+        self.settle_log(now);
+        self.user.log.expire(|run| is_running(&self.members, run), now);
+        self.continue_catch_up(now);
+
+        // Once a large broadcast has left the log, no member can pull it any more.
+        let gap = self.user.log.runs().get(&self.own_run()).and_then(|run| run.gap);
+        self.user.unconfirmed.take_if(|last| gap.is_some_and(|gap| *last <= gap.last));
+        if self.user.unconfirmed.is_some() {
+            for to in self.round_receivers(true, now) {
+                self.announce_large(to);
+            }
+        }
+    }
+
+    /// Adds heads to a ping or an ack, in at most half of its space.
+    pub(crate) fn write_heads(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
+        let now = self.clock;
+        self.settle_log(now);
+        let shows_all = self.user.returned_at.is_some_and(|at| now < at + SHOWN_FOR);
+        let heads = self.user.log.recent_heads(if shows_all { MAX_AGE } else { SHOWN_FOR }, now);
+        let heads = Vec::from_iter(heads.take(MAX_HEADS.min(writer.remaining() / 2 / HEAD_BYTES)));
+        if heads.is_empty() || !self.catches_up(to) {
+            return;
+        }
+        let heads = Heads { sender: self.local.id(), is_sample: true, wants_reply: false, heads };
+        if writer.push(&Message::Heads(&heads.encode())) {
+            self.stats.count_sent(MessageKind::Heads);
+        }
+    }
+
+    /// Shows all heads to a member that was unreachable, since it may have missed older news too.
+    pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
+        self.user.returned_at = Some(now);
+        self.settle_log(now);
+        let heads = self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS).collect();
+        let to = self.members.get(name).map(|record| Peer::of(&record.node));
+        self.send_heads(to, Heads { sender: "", is_sample: true, wants_reply: false, heads });
+    }
+
+    /// Tells a receiver of our round to pull our large broadcasts.
+    pub(super) fn announce_large(&mut self, to: Peer) {
+        let heads = vec![self.user.log.head(self.own_run())];
+        self.send_heads([to], Heads { sender: "", is_sample: false, wants_reply: true, heads });
+    }
+
+    /// Passes on the heads that a pull from `source` has advanced.
+    pub(super) fn announce_heads(&mut self, runs: &[RunKey], source: Peer, now: Instant) {
+        if runs.is_empty() {
+            return;
+        }
+        // The source may be the origin, which waits for this before it leaves.
+        let mut to = self.round_receivers(false, now);
+        to.extend((!to.contains(&source)).then_some(source));
+        let heads = runs.iter().map(|run| self.user.log.head(*run)).collect();
+        self.send_heads(to, Heads { sender: "", is_sample: false, wants_reply: false, heads });
+    }
+
+    fn round_receivers(&mut self, is_author: bool, now: Instant) -> Vec<Peer> {
+        let mut positions = self.select(now).broadcast(SUCCESSORS).now;
+        positions.extend(self.select(now).broadcast_across_zones(is_author, 1));
+        positions.into_iter().map(|position| self.peer_at(position)).collect()
+    }
+
+    /// Sends as many heads as fit a packet, under this node's name.
+    fn send_heads(&mut self, to: impl IntoIterator<Item = Peer>, mut heads: Heads<'_>) {
+        let count = (self.io.largest_part_bytes() / 2 / HEAD_BYTES).clamp(1, MAX_HEADS);
+        heads.is_sample |= heads.heads.len() > count;
+        heads.heads.truncate(count);
+        if heads.heads.is_empty() {
+            return;
+        }
+        let body = Bytes::from(Heads { sender: self.local.id(), ..heads }.encode());
+        for to in to {
+            if self.catches_up(&to) {
+                self.send_later(Outgoing::Heads { to, body: body.clone() });
+            }
+        }
+    }
+
+    pub(super) fn catches_up(&self, peer: &Peer) -> bool {
+        peer.name.as_ref().and_then(|name| self.members.get(name)).is_some_and(Record::catches_up)
+    }
+
+    pub(crate) fn handle_heads(&mut self, body: &[u8], received: &mut Received, now: Instant) {
+        let heads = match Heads::decode(body) {
+            Ok(heads) => heads,
+            Err(error) => return self.count_drop(error.reason()),
+        };
+        // The sender needn't be live, since it may have left just after a large broadcast.
+        let Some(sender) = self.members.get(heads.sender) else { return };
+        let sender = Peer::of(&sender.node);
+
+        if let Some(last) = self.user.unconfirmed {
+            let own = self.own_run();
+            let confirms = |head: &Head| head.run == own && head.through >= last;
+            self.user.unconfirmed = (!heads.heads.iter().any(confirms)).then_some(last);
+        }
+
+        let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).cloned());
+        if !lacking.is_empty() {
+            self.want_broadcasts(sender, lacking, heads.is_sample);
+            self.continue_catch_up(now);
+        } else if heads.wants_reply && self.take_answer(received) {
+            self.send_heads([sender], Heads { wants_reply: false, ..heads });
+        }
+    }
+}

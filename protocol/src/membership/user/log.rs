@@ -1,0 +1,298 @@
+//! Keeps recent broadcasts, and tracks how far this node has each origin's.
+//!
+//! Invariant: for every number up to a run's `through`, the application has had the broadcast, its
+//! replacement, or the state of a node for which this held. Only `seen` decides on duplicates.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::hash::Hasher;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use siphasher::sip::SipHasher13;
+
+use crate::membership::gossip::encoded::Encoded;
+use crate::message::{Broadcast, BroadcastKind, Message, NameHash};
+use crate::node::NodeId;
+use crate::wire::Dialect;
+use crate::wire::catch_up::{Head, MAX_ITEMS, RunKey};
+
+pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
+const MAX_BYTES: usize = 4 << 20;
+/// The memory that an entry takes in addition to its payload.
+const ENTRY_BYTES: usize = 192;
+/// Limits the runs, since nothing proves who sent a broadcast. A pull must be able to list all.
+const MAX_RUNS: usize = MAX_ITEMS;
+/// How often we look for runs that have ended.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// All nodes must compute the same value.
+fn hash(text: &str, salt: u32) -> u64 {
+    let mut hasher = SipHasher13::new_with_keys(salt.into(), 0);
+    hasher.write(text.as_bytes());
+    hasher.finish()
+}
+
+pub(super) fn run_key(origin: &str, epoch: u32) -> RunKey {
+    RunKey(hash(origin, epoch))
+}
+
+pub(super) fn name_hash(name: &str) -> NameHash {
+    let [low @ .., _, _, _] = hash(name, 0).to_le_bytes();
+    low
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// When the origin sent it, by our clock.
+    pub(super) sent_at: Instant,
+    pub(super) arrived_at: Instant,
+    pub(super) kind: BroadcastKind,
+    /// `None` once it's replaced.
+    pub(super) payload: Option<Box<[u8]>>,
+}
+
+/// Broadcasts that a log can't supply, so that the application's state must stand in for them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Gap {
+    pub(super) last: u64,
+    /// Since when the application has had all of them.
+    pub(super) since: Instant,
+}
+
+impl Gap {
+    pub(super) fn and(self, other: Option<Self>) -> Self {
+        let other = other.unwrap_or(self);
+        Self { last: self.last.max(other.last), since: self.since.max(other.since) }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) origin: NodeId,
+    pub(super) epoch: u32,
+    through: u64,
+    /// Higher numbers may still be on their way to other members in packets.
+    settled: u64,
+    pub(super) gap: Option<Gap>,
+    /// When the head last had news.
+    pub(super) news_at: Instant,
+}
+
+impl Run {
+    /// Returns the number through which we have every broadcast, and other members should too.
+    pub(super) fn head(&self) -> u64 {
+        self.through.min(self.settled)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    runs: BTreeMap<RunKey, Run>,
+    /// The runs by their `news_at`.
+    news: BTreeSet<(Instant, RunKey)>,
+    entries: BTreeMap<(RunKey, u64), Entry>,
+    /// The entries in the order of their arrival.
+    order: VecDeque<(RunKey, u64)>,
+    /// How many entries at the front of `order` have settled.
+    settled: usize,
+    /// The current entry for each name of each origin.
+    named: HashMap<(NodeId, NameHash), (RunKey, u64)>,
+    bytes: usize,
+    swept_at: Option<Instant>,
+}
+
+impl Log {
+    pub(super) fn runs(&self) -> &BTreeMap<RunKey, Run> {
+        &self.runs
+    }
+
+    pub(super) fn through(&self, run: RunKey) -> u64 {
+        self.runs.get(&run).map_or(0, |run| run.through)
+    }
+
+    pub(super) fn head(&self, run: RunKey) -> Head {
+        Head { run, through: self.runs.get(&run).map_or(0, Run::head) }
+    }
+
+    /// Returns the heads that have had news within `age`, newest first.
+    pub(super) fn recent_heads(&self, age: Duration, now: Instant) -> impl Iterator<Item = Head> {
+        let recent = self.news.iter().rev().take_while(move |(at, _)| now < *at + age);
+        recent.map(|(_, run)| self.head(*run)).filter(|head| head.through > 0)
+    }
+
+    pub(super) fn entries(
+        &self,
+        run: RunKey,
+        numbers: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = (u64, &Entry)> {
+        let entries = self.entries.range((run, *numbers.start())..=(run, *numbers.end()));
+        entries.map(|((_, sequence), entry)| (*sequence, entry))
+    }
+
+    /// Returns when the `count`th newest entry arrived.
+    pub(super) fn arrival_of_last(&self, count: usize) -> Option<Instant> {
+        let at = self.order.len().checked_sub(count)?;
+        Some(self.entries.get(self.order.get(at)?)?.arrived_at)
+    }
+
+    /// Adds a run if it's new, and returns its key. Returns `None` if there are too many.
+    pub(super) fn open(&mut self, origin: &NodeId, epoch: u32, news_at: Instant) -> Option<RunKey> {
+        let key = run_key(origin, epoch);
+        if !self.runs.contains_key(&key) {
+            if self.runs.len() >= MAX_RUNS {
+                return None;
+            }
+            let origin = origin.clone();
+            self.runs
+                .insert(key, Run { origin, epoch, through: 0, settled: 0, gap: None, news_at });
+            self.news.insert((news_at, key));
+        }
+        Some(key)
+    }
+
+    /// Adds a broadcast unless we have had it. Returns `false` if we have its replacement.
+    pub(super) fn insert(
+        &mut self,
+        origin: &NodeId,
+        &Broadcast { epoch, sequence, kind, payload, .. }: &Broadcast<'_>,
+        sent_at: Instant,
+        now: Instant,
+    ) -> bool {
+        let Some(run) = self.open(origin, epoch, now) else { return true };
+        let id = (run, sequence);
+        let name =
+            if let BroadcastKind::Named(name) = kind { Some((origin.clone(), name)) } else { None };
+        let rival = name.as_ref().and_then(|name| self.named.get(name)).copied();
+        // A restart begins the numbers again, so compare the times across runs.
+        let is_current = rival.is_none_or(|rival| match self.entries.get(&rival) {
+            Some(entry) if rival.0 != run => entry.sent_at <= sent_at,
+            _ => rival.1 <= sequence,
+        });
+        if sequence <= self.through(run) || self.entries.contains_key(&id) {
+            return is_current;
+        }
+
+        if is_current && let Some(name) = name {
+            self.named.insert(name, id);
+            let replaced = rival.and_then(|rival| self.entries.get_mut(&rival)?.payload.take());
+            self.bytes -= replaced.map_or(0, |payload| payload.len());
+        }
+        let payload: Option<Box<[u8]>> = is_current.then(|| payload.into());
+        self.bytes += ENTRY_BYTES + payload.as_ref().map_or(0, |payload| payload.len());
+        self.entries.insert(id, Entry { sent_at, arrived_at: now, kind, payload });
+        self.order.push_back(id);
+
+        self.advance(run, 0);
+        self.trim(now);
+        is_current
+    }
+
+    /// Gives one of our queued broadcasts its number, logs it, and returns its new encoding.
+    pub(super) fn number_own(
+        &mut self,
+        (own, epoch): (&NodeId, u32),
+        queued: &Encoded,
+        sequence: u64,
+        now: Instant,
+    ) -> Encoded {
+        let mut bytes = Vec::new();
+        Dialect::Native.decode(queued.any(), |message| {
+            if let Ok(Message::Broadcast(broadcast)) = message {
+                let broadcast = Broadcast { epoch, sequence, ..broadcast };
+                self.insert(own, &broadcast, now, now);
+                Dialect::Native.encode(&Message::Broadcast(broadcast), &mut bytes);
+            }
+        });
+        Encoded::new(Dialect::Native, &bytes)
+    }
+
+    /// Raises `through` to at least `to`, and past the entries that follow without a gap.
+    fn advance(&mut self, key: RunKey, to: u64) {
+        let Some(run) = self.runs.get_mut(&key) else { return };
+        run.through = run.through.max(to);
+        while run.through < u64::MAX && self.entries.contains_key(&(key, run.through + 1)) {
+            run.through += 1;
+        }
+    }
+
+    /// Takes over a peer's head. The application must have what `gap` stands for.
+    pub(super) fn adopt(&mut self, Head { run: key, through }: Head, gap: Option<Gap>) {
+        let Some(run) = self.runs.get_mut(&key) else { return };
+        run.settled = run.settled.max(through);
+        if let Some(gap) = gap {
+            run.gap = Some(gap.and(run.gap));
+            self.settle((key, through), gap.since);
+        }
+        self.advance(key, through);
+    }
+
+    /// Lets the run's head include this number.
+    pub(super) fn settle(&mut self, (key, sequence): (RunKey, u64), at: Instant) {
+        let Some(run) = self.runs.get_mut(&key) else { return };
+        run.settled = run.settled.max(sequence);
+        if run.news_at < at {
+            self.news.remove(&(run.news_at, key));
+            self.news.insert((at, key));
+            run.news_at = at;
+        }
+    }
+
+    /// Settles the entries that we have had for `delay`.
+    pub(super) fn settle_older(&mut self, delay: Duration, now: Instant) {
+        while let Some(&id) = self.order.get(self.settled) {
+            let at = self.entries[&id].arrived_at + delay;
+            if now < at {
+                return;
+            }
+            self.settle(id, at);
+            self.settled += 1;
+        }
+    }
+
+    /// Drops the oldest entries while they exceed a limit.
+    fn trim(&mut self, now: Instant) {
+        while let Some(&id) = self.order.front() {
+            if self.bytes <= MAX_BYTES && now < self.entries[&id].arrived_at + MAX_AGE {
+                return;
+            }
+            self.order.pop_front();
+            match self.settled.checked_sub(1) {
+                Some(settled) => self.settled = settled,
+                None => self.settle(id, now),
+            }
+            self.remove(id);
+        }
+    }
+
+    fn remove(&mut self, id: (RunKey, u64)) {
+        let Some(entry) = self.entries.remove(&id) else { return };
+        self.bytes -= ENTRY_BYTES;
+        // A replaced entry leaves no gap, because its replacement stands in for it.
+        let (Some(payload), Some(run)) = (entry.payload, self.runs.get_mut(&id.0)) else { return };
+        self.bytes -= payload.len();
+        run.gap = Some(Gap { last: id.1, since: entry.arrived_at }.and(run.gap));
+        if let BroadcastKind::Named(name) = entry.kind {
+            self.named.remove(&(run.origin.clone(), name));
+        }
+    }
+
+    /// Drops old entries, and runs that have ended.
+    ///
+    /// We keep such a run for twice as long as we serve it. Otherwise a member that drops it a
+    /// little later would report it as missed.
+    pub(super) fn expire(&mut self, is_running: impl Fn(&Run) -> bool, now: Instant) {
+        self.trim(now);
+        if self.swept_at.is_some_and(|at| now < at + SWEEP_INTERVAL) {
+            return;
+        }
+        self.swept_at = Some(now);
+
+        let has_entries = |key| self.entries.range((key, 0)..=(key, u64::MAX)).next().is_some();
+        self.runs.retain(|key, run| {
+            now < run.news_at + 2 * MAX_AGE || is_running(run) || has_entries(*key)
+        });
+        self.news.retain(|(_, run)| self.runs.contains_key(run));
+        self.order.shrink_to(2 * self.order.len());
+        self.named.shrink_to(2 * self.named.len());
+    }
+}
