@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use memberlist_protocol::message::{
-    Ack, Alive, Broadcast, CrashCheck, CrashStep, Dead, Early, IndirectPing, Message, Nack, Ping,
+    Ack, Alive, Broadcast, BroadcastKind, CrashCheck, CrashStep, Dead, Early, IndirectPing, Message, Nack, Ping,
     PingSource, Suspect, View,
 };
 use memberlist_protocol::wire::stream::{RemoteRecord, SnapshotRecord};
@@ -40,8 +40,9 @@ pub fn messages() -> Vec<Message<'static>> {
         versions: Versions::default(),
     };
     let indirect = IndirectPing { sequence: 1, node: "a", target: V4, nack: true, source: SOURCE };
+    let kind = BroadcastKind::Named([3; 5]);
     let broadcast =
-        Broadcast { origin: "a", epoch: 9, sequence: 1 << 40, hops: 2, priority: 1, payload: b"x" };
+        Broadcast { origin: "a", epoch: 9, sequence: 1 << 40, hops: 2, priority: 1, payload: b"x", kind };
     vec![
         Message::Ping(PING),
         Message::IndirectPing(indirect),
@@ -57,6 +58,7 @@ pub fn messages() -> Vec<Message<'static>> {
         Message::Broadcast(broadcast),
         Message::View(View { digest: 5, node: "a", ask: true }),
         Message::Sync(&[4; 9]),
+        Message::Heads(b"\x01a\x01\0\x01RUN KEY.\x03"),
         Message::MemberState(b"abc\x03\x01a\x01a\0\0\0\x01\x02\0\0\x01k\x01\x01\x01v\0"),
         Message::Early(Early { id: [6; 16], origin: "a", payload: b"hi" }),
         Message::Early(Early { id: [6; 16], origin: "", payload: b"" }),

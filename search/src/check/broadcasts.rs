@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::limits::MINUTE;
 use super::sample::Sample;
 use super::{Promise, World, report};
-use crate::scenario::Slots;
+use crate::scenario::{Action, Period, Slots, Step};
 use crate::world::Process;
 
 /// The time in which a broadcast must arrive. It covers a late copy, and the queues after the
@@ -16,10 +16,14 @@ use crate::world::Process;
 pub(super) const DELIVERY_TIME: Duration = Duration::from_secs(15);
 /// The longest cut that a broadcast must survive, in gossip intervals.
 const SURVIVED_INTERVALS: u32 = 5;
+/// The time in which a missed broadcast must arrive, once the members are reunited.
+const CATCH_UP_TIME: Duration = Duration::from_secs(5);
+/// How long logs keep a broadcast.
+const LOG_AGE: Duration = Duration::from_secs(300);
 
 struct Broadcast {
     from: Rc<Process>,
-    /// On an ordinary day, the processes that the sender has listed.
+    /// The processes that the sender has listed.
     listed: Vec<Rc<Process>>,
     /// The ids of the processes that have received it.
     receivers: Vec<usize>,
@@ -31,15 +35,14 @@ pub(crate) struct Ledger {
     broadcasts: RefCell<Vec<Broadcast>>,
     /// The accepted broadcasts whose [`DELIVERY_TIME`] has not ended, and when they were accepted.
     unchecked: RefCell<VecDeque<(usize, Duration)>>,
+    /// The accepted broadcasts that a listed process lacks and can still pull.
+    incomplete: RefCell<Vec<(usize, Duration)>>,
 }
 
 impl Ledger {
     /// Returns the number of the broadcast.
     pub(crate) fn begin(&self, world: &World, from: &Rc<Process>) -> usize {
-        let members = match from.node() {
-            Some(node) if world.scenario.settings.is_daily => node.members(),
-            _ => Vec::new(),
-        };
+        let members = from.node().map(|node| node.members()).unwrap_or_default();
         let listed = members.iter().filter_map(|member| world.process_of(member)).collect();
 
         let mut broadcasts = self.broadcasts.borrow_mut();
@@ -49,6 +52,7 @@ impl Ledger {
 
     pub(crate) fn accept(&self, number: usize, at: Duration) {
         self.unchecked.borrow_mut().push_back((number, at));
+        self.incomplete.borrow_mut().push((number, at));
     }
 
     pub(crate) fn deliver(&self, world: &World, number: usize, receiver: &Process) {
@@ -63,6 +67,11 @@ impl Ledger {
 }
 
 pub(super) fn check(sample: &Sample<'_>) {
+    check_delivery(sample);
+    check_catch_up(sample);
+}
+
+fn check_delivery(sample: &Sample<'_>) {
     let ledger = &sample.world.checks.broadcasts;
     let mut unchecked = ledger.unchecked.borrow_mut();
     let due = unchecked.partition_point(|(_, at)| *at + DELIVERY_TIME <= sample.now);
@@ -80,7 +89,7 @@ pub(super) fn check(sample: &Sample<'_>) {
         };
 
         for missed in listed.iter().filter(is_missed) {
-            if from.is_running() && missed.is_running() {
+            if sample.world.scenario.settings.is_daily && from.is_running() && missed.is_running() {
                 report_missed(Promise::ListedGetsBroadcast, missed);
             }
         }
@@ -91,6 +100,52 @@ pub(super) fn check(sample: &Sample<'_>) {
             report_missed(Promise::BroadcastArrives, missed);
         }
     }
+}
+
+fn check_catch_up(sample: &Sample<'_>) {
+    let ledger = &sample.world.checks.broadcasts;
+    let broadcasts = ledger.broadcasts.borrow();
+    let lacking = |number: usize| {
+        let Broadcast { from, listed, receivers } = &broadcasts[number];
+        listed.iter().filter(|it| it.id != from.id && !receivers.contains(&it.id))
+    };
+    let mut incomplete = ledger.incomplete.borrow_mut();
+    incomplete.retain(|(number, at)| {
+        sample.now + CATCH_UP_TIME < *at + LOG_AGE && lacking(*number).any(|it| it.is_running())
+    });
+
+    for &(number, accepted_at) in &*incomplete {
+        let period = sample.period(accepted_at, MINUTE / 4);
+        if !is_reunited(sample, accepted_at, &period) {
+            continue;
+        }
+        let from = &*broadcasts[number].from;
+        for missed in lacking(number) {
+            let reads = !sample.world.scenario.delays_messages(missed.slot, &period);
+            if reads && sample.have_run_with_common_keys(from, missed, *period.start()) {
+                let detail =
+                    || format!("{missed} has not caught up on broadcast {number} of {from}");
+                let limit = |_| CATCH_UP_TIME;
+                sample.report_after(Promise::MissedBroadcastArrives, (missed, from), limit, detail);
+            }
+        }
+    }
+}
+
+/// Returns whether the period had only cuts and pauses, which have all ended after the broadcast,
+/// and the members list each other again.
+fn is_reunited(sample: &Sample<'_>, accepted_at: Duration, period: &Period) -> bool {
+    let scenario = &sample.world.scenario;
+    let faults = || scenario.during(period).filter(|step| step.is_fault());
+    let is_outage = |step: &Step| match step.action {
+        Action::Link(fault) => fault.is_cut(),
+        _ => matches!(step.action, Action::Pause { .. }),
+    };
+    scenario.settings.is_native()
+        && faults().any(|step| accepted_at < step.end())
+        && faults().all(|step| is_outage(step) && step.end() <= sample.now)
+        && sample.views.iter().all(|it| it.members.len() == sample.views.len() && !it.has_twin)
+        && sample.pairs().all(|(a, b)| a.lists(b))
 }
 
 /// Returns whether the members have stayed the same around a broadcast, and their only faults were

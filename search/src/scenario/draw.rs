@@ -391,7 +391,8 @@ impl Draw<'_> {
         let slot = self.slot();
         let one = Slots::one(slot);
         let (action, longest_cut) = if self.rng.random_bool(0.3) {
-            (self.broadcasts(&mut Duration::default()), protocol.gossip_interval * 5)
+            let longest_cut = self.pick([5, 60]) * protocol.gossip_interval;
+            (self.broadcasts(&mut Duration::default()), longest_cut)
         } else {
             (Action::Calls(self.busy_calls(slot)), protocol.stream_timeout / 3)
         };
@@ -598,7 +599,7 @@ impl Draw<'_> {
         if self.rng.random_bool(0.4) {
             *lasts = Duration::ZERO;
         }
-        Action::Broadcast { slots, bytes: self.pick([16, 16, 100, 900]), times }
+        Action::Broadcast { slots, bytes: self.pick([16, 100, 900, 2_000]), times }
     }
 
     fn any_key_step(&mut self) -> Action {

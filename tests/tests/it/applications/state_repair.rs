@@ -386,11 +386,16 @@ async fn an_entry_that_was_deleted_with_its_member_returns_with_it() {
     let sizes = || Vec::from_iter(tables.iter().map(|table| table.0.lock().unwrap().len()));
     for time in 0..4 {
         sleep(300 * SECOND).await;
-        cluster.network().partition(&[addr(0), addr(1)], &[addr(2)]);
+        if time < 2 {
+            cluster.network().partition(&[addr(0), addr(1)], &[addr(2)]);
+        } else {
+            cluster.network().freeze(addr(2));
+        }
         sleep(40 * SECOND).await;
         assert_eq!(sizes()[..2], [2, 2]);
 
         cluster.network().heal();
+        cluster.network().thaw(addr(2));
         while nodes.iter().any(|node| node.member_count() < 3) {
             sleep(SECOND / 10).await;
         }

@@ -1,0 +1,187 @@
+//! Heads and pulls of broadcasts: their limits, and input that is malformed or from strangers.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::message::{Broadcast, BroadcastKind};
+use crate::wire::catch_up::{Head, Heads, Pull, Pulled, PulledEntry, PulledGap, PulledRun, RunKey};
+use crate::{ExchangeError, Extensions, RunId, StreamRequest, StreamRequestKind, StreamResponse};
+
+/// Has the members `n1` to `n6`, which can all catch up.
+fn node() -> SingleNode {
+    let mut one = SingleNode::with_members(quiet(), 6);
+    let extensions = Extensions::own(&[], false, "", RunId::new(1), None).with_catch_up(true);
+    for i in 1..=6 {
+        one.receive(i, &[Message::announcement(alive(&name(i), i, 2), extensions.as_bytes())]);
+    }
+    one.events();
+    one
+}
+
+fn broadcast(sequence: u64, kind: BroadcastKind, payload: &[u8]) -> Message<'_> {
+    let (origin, epoch) = ("n1", 1);
+    Message::Broadcast(Broadcast { origin, epoch, sequence, hops: 0, priority: 1, payload, kind })
+}
+
+fn heads_of(sender: &str) -> Vec<u8> {
+    let heads = vec![Head { run: RunKey(7), through: 3 }];
+    Heads { sender, is_sample: true, wants_reply: false, heads }.encode()
+}
+
+fn pull_by(client: &str) -> Vec<u8> {
+    Pull { client, wants_all: true, max_age: secs(300), max_bytes: u64::MAX, runs: vec![] }.encode()
+}
+
+fn response(gap: Option<PulledGap>, entries: Vec<PulledEntry<'_>>) -> Vec<u8> {
+    let run = PulledRun { origin: "n1", epoch: 1, head: 3, through: 3, gap, entries };
+    Pulled { runs: vec![run] }.encode()
+}
+
+fn take_requests(one: &mut SingleNode) -> Vec<StreamRequest> {
+    std::iter::from_fn(|| one.machine.poll_stream_request()).collect()
+}
+
+fn answer(one: &mut SingleNode, request: &StreamRequest, response: StreamResponse) {
+    one.machine.handle_stream_response(request.id, response, one.now);
+    one.drain();
+}
+
+fn fail(one: &mut SingleNode, request: &StreamRequest) {
+    let error = ExchangeError::Timeout { peer: request.to.clone(), timeout: secs(1) };
+    answer(one, request, StreamResponse::Failed(error));
+}
+
+#[test]
+fn only_members_may_pull_and_only_under_their_own_name() {
+    let mut one = node();
+    let mut serve =
+        |from: Peer, client| one.machine.serve_catch_up(&from, &pull_by(client), one.now);
+    assert!(serve(peer(1), "n1").is_ok());
+    assert!(serve(addr(9).into(), "n9").is_err());
+    assert!(serve(Peer::named(addr(2), id(2)), "n1").is_err());
+    assert_eq!(one.drops(DropReason::NotAMember), 2);
+}
+
+#[test]
+fn heads_start_a_pull_only_if_a_member_sends_them() {
+    let mut one = node();
+    one.receive_from(&addr(9).into(), &[Message::Heads(&heads_of("n1"))]);
+    one.receive(1, &[Message::Heads(&heads_of("n9"))]);
+    assert_eq!(take_requests(&mut one), []);
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    assert_eq!(take_requests(&mut one).len(), 1);
+}
+
+#[test]
+fn pulls_that_bring_nothing_back_off() {
+    for is_failure in [true, false] {
+        let mut one = node();
+        for _ in 0..1000 {
+            one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+            for request in take_requests(&mut one) {
+                if is_failure {
+                    fail(&mut one, &request);
+                } else {
+                    answer(&mut one, &request, StreamResponse::CatchUp(vec![0].into()));
+                }
+            }
+            one.advance(ms(10));
+        }
+        // The delay doubles from 200 ms to 1.6 s.
+        let stats = one.machine.stats();
+        assert!((8..=11).contains(&stats.broadcast_pulls), "{}", stats.broadcast_pulls);
+        assert_eq!(stats.broadcast_pulls_failed > 0, is_failure);
+    }
+}
+
+#[test]
+fn a_further_pull_starts_only_if_the_others_are_stalled() {
+    let mut one = node();
+    for (wait, expected) in [(0, 1), (400, 0), (100, 1), (500, 1), (500, 1), (500, 0)] {
+        one.advance(ms(wait));
+        one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+        let is_pull = |it: &&StreamRequest| matches!(it.kind, StreamRequestKind::CatchUp { .. });
+        let pulls = take_requests(&mut one).iter().filter(is_pull).count();
+        assert_eq!(pulls, expected, "after {:?}", one.elapsed());
+    }
+}
+
+#[test]
+fn a_state_that_never_arrives_is_requested_three_times() {
+    let mut one = node();
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    for _ in 0..20 {
+        for request in take_requests(&mut one) {
+            if request.kind == StreamRequestKind::FetchUserState {
+                fail(&mut one, &request);
+            } else {
+                let body = response(Some(PulledGap { last: 3, age: secs(1) }), Vec::new());
+                answer(&mut one, &request, StreamResponse::CatchUp(body.into()));
+            }
+        }
+    }
+    assert_eq!(one.machine.stats().broadcast_state_fetches, 3);
+}
+
+#[test]
+fn a_broadcast_that_lost_its_kind_on_the_way_is_logged_from_its_next_copy() {
+    let mut one = node();
+    one.receive(2, &[broadcast(1, BroadcastKind::Unlogged, b"x")]);
+    one.receive(1, &[broadcast(1, BroadcastKind::Unique, b"x")]);
+    assert_eq!(one.event_names(), ["user message"]);
+
+    one.advance(secs(1));
+    let body = one.machine.serve_catch_up(&peer(2), &pull_by("n2"), one.now).unwrap();
+    assert_eq!(Pulled::decode(&body).unwrap().runs[0].entries.len(), 1);
+}
+
+#[test]
+fn an_overtaken_value_is_not_delivered() {
+    let mut one = node();
+    let [a, b] = [[1; 5], [2; 5]].map(BroadcastKind::Named);
+    one.receive(1, &[broadcast(3, a, b"new"), broadcast(1, a, b"old"), broadcast(2, b, b"other")]);
+    assert_eq!(one.event_names(), ["user message"; 2]);
+}
+
+#[test]
+fn a_named_broadcast_replaces_one_of_another_priority() {
+    let mut one = node();
+    for priority in [crate::Priority::Low, crate::Priority::High] {
+        one.machine.broadcast(b"x", crate::Relation::Named("a".into()), priority, one.now).unwrap();
+    }
+    assert_eq!(one.machine.queued_broadcasts().1, 1);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(500)
+    })]
+
+    #[test]
+    fn damaged_heads_pulls_and_responses_cause_no_panic(
+        changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
+        cut in 0..4_usize,
+    ) {
+        let damage = |mut bytes: Vec<u8>| {
+            for (at, byte) in &changes {
+                *at.get_mut(&mut bytes) = *byte;
+            }
+            bytes.truncate(bytes.len() - cut);
+            bytes
+        };
+        let mut one = node();
+        one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+        one.receive(1, &[Message::Heads(&damage(heads_of("n1")))]);
+        let request = take_requests(&mut one).remove(0);
+        let kind = BroadcastKind::Named([1; 5]);
+        let entry = PulledEntry { sequence: u64::MAX, kind, age: secs(1), payload: b"x" };
+        let body = damage(response(Some(PulledGap { last: 1, age: secs(900) }), vec![entry]));
+        answer(&mut one, &request, StreamResponse::CatchUp(body.into()));
+
+        let before = one.machine.stats().drops_total();
+        let served = one.machine.serve_catch_up(&peer(2), &damage(pull_by("n2")), one.now);
+        prop_assert_eq!(one.machine.stats().drops_total() - before, u64::from(served.is_err()));
+    }
+}
