@@ -6,7 +6,7 @@
 //!
 //! The peer's application state covers what its log can't supply: broadcasts that have expired, or
 //! that are older than our join. The seed's state has usually covered the latter already, but only
-//! the seed can tell which ones it had, so the first pull goes there.
+//! the seed can tell which ones it had, so we ask it before we fetch the first state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -15,6 +15,7 @@ use super::UserBroadcasts;
 use super::log::{Gap, MAX_AGE};
 use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::Doubling;
+use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Membership, OperationId, StreamRequestKind, StreamResponse};
 use crate::message::{Broadcast, BroadcastKind};
 use crate::node::{NodeId, Peer};
@@ -47,6 +48,12 @@ struct Want {
 #[derive(Debug, Default)]
 struct Cover(BTreeMap<RunKey, Covered>);
 
+impl Cover {
+    fn heads(&self) -> Vec<Head> {
+        self.0.iter().map(|(&run, covered)| Head { run, through: covered.head }).collect()
+    }
+}
+
 #[derive(Debug)]
 struct Covered {
     last_of_gap: u64,
@@ -69,6 +76,7 @@ pub(super) struct CatchUp {
     /// Pulls in a row that brought nothing.
     failures: u32,
     retry_at: Instant,
+    timer: Option<TimerKey>,
     cover: Cover,
     cover_failures: u32,
 }
@@ -85,6 +93,7 @@ impl CatchUp {
             pulled_at: now,
             failures: 0,
             retry_at: now,
+            timer: None,
             cover: Cover::default(),
             cover_failures: 0,
         }
@@ -145,11 +154,16 @@ impl Membership {
     }
 
     /// Starts a pull if one is wanted, unless another is making progress.
-    pub(super) fn continue_catch_up(&mut self, now: Instant) {
-        let catch_up = &self.user.catch_up;
-        let is_stalled = catch_up.pulled_at + self.config.probe_timeout <= now;
-        let is_busy = catch_up.running.len() >= if is_stalled { MAX_PULLS } else { 1 };
-        if catch_up.wants.is_empty() || is_busy || now < catch_up.retry_at {
+    pub(crate) fn continue_catch_up(&mut self, now: Instant) {
+        let catch_up = &mut self.user.catch_up;
+        self.timers.clear(&mut catch_up.timer);
+        if catch_up.wants.is_empty() || catch_up.running.len() >= MAX_PULLS {
+            return;
+        }
+        let stalls_at = catch_up.pulled_at + self.config.probe_timeout;
+        let due = catch_up.retry_at.max(if catch_up.running.is_empty() { now } else { stalls_at });
+        if now < due {
+            catch_up.timer = Some(self.timers.arm(due, Timer::CatchUp));
             return;
         }
         // A pulled broadcast that finds the application's queue full would be lost for good.
@@ -182,29 +196,18 @@ impl Membership {
         self.stats.broadcast_pulls += 1;
         self.user.catch_up.pulled_at = now;
         self.user.catch_up.running.push((id, want));
+        // Arm the timer for the other wants, in case this pull stalls.
+        self.continue_catch_up(now);
     }
 
     /// Takes the newest want that is still open.
     fn next_want(&mut self) -> Option<Want> {
-        let mut want = self.user.catch_up.wants.pop_front()?;
         loop {
+            let mut want = self.user.catch_up.wants.pop_front()?;
             want.heads.retain(|head| self.user.lacks(head));
             if !want.heads.is_empty() {
-                break;
+                return Some(want);
             }
-            want = self.user.catch_up.wants.pop_front()?;
-        }
-
-        let catch_up = &mut self.user.catch_up;
-        let is_first = !std::mem::replace(&mut catch_up.has_asked_seed, true);
-        let seed = catch_up.seed.as_ref().and_then(|seed| self.members.get(seed));
-        match seed.filter(|seed| is_first && seed.state().is_live() && seed.catches_up()) {
-            Some(seed) => {
-                let since = want.since;
-                catch_up.wants.push_front(want);
-                Some(Want { peer: Peer::of(&seed.node), heads: Vec::new(), is_sample: true, since })
-            }
-            None => Some(want),
         }
     }
 
@@ -284,14 +287,30 @@ impl Membership {
         rest.retain(|head| has_progress && self.user.lacks(head));
         self.want_broadcasts(peer.clone(), rest, false);
 
+        self.start_cover(peer, cover) || has_progress
+    }
+
+    /// Fetches a peer's state, or first asks the seed whether we need it. Returns whether it did
+    /// either.
+    fn start_cover(&mut self, peer: &Peer, cover: Cover) -> bool {
+        let catch_up = &mut self.user.catch_up;
         // Fetch one state at a time. Further heads bring up the other gaps again.
-        if !cover.0.is_empty() && self.user.catch_up.cover.0.is_empty() {
-            self.user.catch_up.cover = cover;
+        if cover.0.is_empty() || !catch_up.cover.0.is_empty() {
+            return false;
+        }
+
+        let is_first = !std::mem::replace(&mut catch_up.has_asked_seed, true);
+        let seed = catch_up.seed.as_ref().and_then(|seed| self.members.get(seed));
+        let seed = seed.filter(|it| it.state().is_live() && it.catches_up());
+        if is_first && let Some(seed) = seed.map(|it| Peer::of(&it.node)).filter(|it| it != peer) {
+            self.want_broadcasts(peer.clone(), cover.heads(), false);
+            self.want_broadcasts(seed, cover.heads(), true);
+        } else {
+            catch_up.cover = cover;
             self.stats.broadcast_state_fetches += 1;
             self.start_exchange(peer.clone(), StreamRequestKind::FetchUserState, Purpose::Cover);
-            return true;
         }
-        has_progress
+        true
     }
 
     fn take_entries(&mut self, peer: &Peer, origin: &NodeId, part: &PulledRun<'_>, now: Instant) {
@@ -323,7 +342,7 @@ impl Membership {
     }
 
     pub(crate) fn cover_answered(&mut self, peer: Peer, response: StreamResponse, now: Instant) {
-        let Cover(runs) = std::mem::take(&mut self.user.catch_up.cover);
+        let cover = std::mem::take(&mut self.user.catch_up.cover);
         let mut is_done = true;
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);
@@ -333,14 +352,13 @@ impl Membership {
 
         if is_done {
             self.user.catch_up.cover_failures = 0;
-            for (&run, covered) in &runs {
+            for (&run, covered) in &cover.0 {
                 let gap = Gap { last: covered.last_of_gap, since: now };
                 self.user.log.adopt(Head { run, through: covered.through }, Some(gap));
             }
-            self.announce_heads(&Vec::from_iter(runs.keys().copied()), peer.clone(), now);
+            self.announce_heads(&Vec::from_iter(cover.0.keys().copied()), peer.clone(), now);
         }
-        let rest = runs.iter().map(|(&run, covered)| Head { run, through: covered.head });
-        self.want_broadcasts(peer, rest.collect(), false);
+        self.want_broadcasts(peer, cover.heads(), false);
         self.continue_catch_up(now);
     }
 }

@@ -23,6 +23,9 @@ use crate::wire::catch_up::{Head, Heads, RunKey};
 
 /// How long pings and acks carry a head.
 const SHOWN_FOR: Duration = Duration::from_secs(25);
+/// How long we announce all heads after a member has returned. Probes are slow after an outage, and
+/// its last broadcasts had not yet settled when it ended.
+const ANNOUNCED_FOR: Duration = Duration::from_secs(10);
 const MAX_HEADS: usize = 64;
 /// The size of a head whose number is below 2^32.
 const HEAD_BYTES: usize = 13;
@@ -73,6 +76,13 @@ impl Membership {
         self.user.log.expire(|run| is_running(&self.members, run), now);
         self.continue_catch_up(now);
 
+        if self.user.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR)
+            && self.user.log.recent_heads(MAX_AGE, now).next().is_some()
+        {
+            let to = self.round_receivers(true, now);
+            self.send_all_heads(to, now);
+        }
+
         // Once a large broadcast has left the log, no member can pull it any more.
         let gap = self.user.log.runs().get(&self.own_run()).and_then(|run| run.gap);
         self.user.unconfirmed.take_if(|last| gap.is_some_and(|gap| *last <= gap.last));
@@ -87,8 +97,7 @@ impl Membership {
     pub(crate) fn write_heads(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
         let now = self.clock;
         self.settle_log(now);
-        let shows_all = self.user.returned_at.is_some_and(|at| now < at + SHOWN_FOR);
-        let heads = self.user.log.recent_heads(if shows_all { MAX_AGE } else { SHOWN_FOR }, now);
+        let heads = self.user.log.recent_heads(SHOWN_FOR, now);
         let heads = Vec::from_iter(heads.take(MAX_HEADS.min(writer.remaining() / 2 / HEAD_BYTES)));
         if heads.is_empty() || !self.catches_up(to) {
             return;
@@ -103,8 +112,12 @@ impl Membership {
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
         self.user.returned_at = Some(now);
         self.settle_log(now);
-        let heads = self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS).collect();
         let to = self.members.get(name).map(|record| Peer::of(&record.node));
+        self.send_all_heads(to, now);
+    }
+
+    fn send_all_heads(&mut self, to: impl IntoIterator<Item = Peer>, now: Instant) {
+        let heads = self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS).collect();
         self.send_heads(to, Heads { sender: "", is_sample: true, wants_reply: false, heads });
     }
 
