@@ -4,8 +4,9 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::membership::user::log::run_key;
 use crate::message::{Broadcast, BroadcastKind};
-use crate::wire::catch_up::{Head, Heads, Pull, Pulled, PulledEntry, PulledGap, PulledRun, RunKey};
+use crate::wire::catch_up::{self, Head, Heads, Pull, PulledEntry, PulledGap, PulledRun};
 use crate::{ExchangeError, Extensions, RunId, StreamRequest, StreamRequestKind, StreamResponse};
 
 /// Has the members `n1` to `n6`, which can all catch up.
@@ -25,17 +26,23 @@ fn broadcast(sequence: u64, kind: BroadcastKind, payload: &[u8]) -> Message<'_> 
 }
 
 fn heads_of(sender: &str) -> Vec<u8> {
-    let heads = vec![Head { run: RunKey(7), through: 3 }];
-    Heads { sender, is_sample: true, wants_reply: false, heads }.encode()
+    let heads = vec![Head { run: run_key("n1", 1), through: 3 }];
+    catch_up::encode(&Heads { sender, is_sample: true, wants_reply: false, heads })
 }
 
 fn pull_by(client: &str) -> Vec<u8> {
-    Pull { client, wants_all: true, max_age: secs(300), max_bytes: u64::MAX, runs: vec![] }.encode()
+    catch_up::encode(&Pull {
+        client,
+        wants_all: true,
+        max_age: secs(300),
+        max_bytes: u64::MAX,
+        runs: vec![],
+    })
 }
 
 fn response(gap: Option<PulledGap>, entries: Vec<PulledEntry<'_>>) -> Vec<u8> {
     let run = PulledRun { origin: "n1", epoch: 1, head: 3, through: 3, gap, entries };
-    Pulled { runs: vec![run] }.encode()
+    catch_up::encode(&vec![run])
 }
 
 fn take_requests(one: &mut SingleNode) -> Vec<StreamRequest> {
@@ -133,7 +140,7 @@ fn a_broadcast_that_lost_its_kind_on_the_way_is_logged_from_its_next_copy() {
 
     one.advance(secs(1));
     let body = one.machine.serve_catch_up(&peer(2), &pull_by("n2"), one.now).unwrap();
-    assert_eq!(Pulled::decode(&body).unwrap().runs[0].entries.len(), 1);
+    assert_eq!(catch_up::decode::<Vec<PulledRun<'_>>>(&body).unwrap()[0].entries.len(), 1);
 }
 
 #[test]

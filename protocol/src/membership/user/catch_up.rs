@@ -8,18 +8,20 @@
 //! that are older than our join. The seed's state has usually covered the latter already, but only
 //! the seed can tell which ones it had, so we ask it before we fetch the first state.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::UserBroadcasts;
-use super::log::{Gap, MAX_AGE};
+use super::log::{Gap, MAX_AGE, run_key};
 use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::Doubling;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Membership, OperationId, StreamRequestKind, StreamResponse};
 use crate::message::{Broadcast, BroadcastKind};
 use crate::node::{NodeId, Peer};
-use crate::wire::catch_up::{Head, Held, MAX_ITEMS, Pull, Pulled, PulledRun, Range, RunKey};
+use crate::wire::catch_up::{
+    Head, Held, MAX_ITEMS, Pull, PulledRun, Range, RunKey, decode, encode,
+};
 
 /// The size of a response, unless the application has less room or pulls have failed.
 pub(super) const MAX_PULL_BYTES: usize = 1 << 20;
@@ -44,27 +46,10 @@ struct Want {
     since: Instant,
 }
 
-/// A fetch of a peer's application state, and the runs in which it covers a gap.
 #[derive(Debug, Default)]
-struct Cover(BTreeMap<RunKey, Covered>);
-
-impl Cover {
-    fn heads(&self) -> Vec<Head> {
-        self.0.iter().map(|(&run, covered)| Head { run, through: covered.head }).collect()
-    }
-}
-
-#[derive(Debug)]
-struct Covered {
-    last_of_gap: u64,
-    through: u64,
-    head: u64,
-}
-
-#[derive(Debug)]
 pub(super) struct CatchUp {
-    /// When our join began. We take no broadcasts from before.
-    joined_at: Instant,
+    /// When we started, or when our join began. We take no broadcasts from before.
+    joined_at: Option<Instant>,
     has_joined: bool,
     /// The member whose application state we got at our join.
     seed: Option<NodeId>,
@@ -72,38 +57,27 @@ pub(super) struct CatchUp {
     /// Newest first.
     wants: VecDeque<Want>,
     running: Vec<(OperationId, Want)>,
-    pulled_at: Instant,
+    /// When the last pull counts as stalled, so that another may start.
+    stalls_at: Option<Instant>,
     /// Pulls in a row that brought nothing.
     failures: u32,
-    retry_at: Instant,
+    retry_at: Option<Instant>,
     timer: Option<TimerKey>,
-    cover: Cover,
+    /// The ends of the gaps for which we are fetching an application state.
+    cover: Vec<Head>,
     cover_failures: u32,
 }
 
 impl CatchUp {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            joined_at: now,
-            has_joined: false,
-            seed: None,
-            has_asked_seed: false,
-            wants: VecDeque::new(),
-            running: Vec::new(),
-            pulled_at: now,
-            failures: 0,
-            retry_at: now,
-            timer: None,
-            cover: Cover::default(),
-            cover_failures: 0,
-        }
+    fn time_since_join(&self, now: Instant) -> Duration {
+        self.joined_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 }
 
 impl UserBroadcasts {
     pub(crate) fn note_join_attempt(&mut self, now: Instant) {
         if !self.catch_up.has_joined {
-            self.catch_up.joined_at = now;
+            self.catch_up.joined_at = Some(now);
         }
     }
 
@@ -121,9 +95,9 @@ impl UserBroadcasts {
         self.catch_up.wants.clear();
     }
 
-    /// Returns whether a head is beyond what we have, in a run that doesn't wait for a state.
+    /// Returns whether a head is beyond what we have.
     pub(super) fn lacks(&self, head: &Head) -> bool {
-        head.through > self.log.through(head.run) && !self.catch_up.cover.0.contains_key(&head.run)
+        head.through > self.log.through(head.run)
     }
 
     fn held(&self, run: RunKey) -> Held {
@@ -160,9 +134,9 @@ impl Membership {
         if catch_up.wants.is_empty() || catch_up.running.len() >= MAX_PULLS {
             return;
         }
-        let stalls_at = catch_up.pulled_at + self.config.probe_timeout;
-        let due = catch_up.retry_at.max(if catch_up.running.is_empty() { now } else { stalls_at });
-        if now < due {
+        let stalls_at =
+            catch_up.stalls_at.filter(|_| catch_up.running.len() + catch_up.cover.len() > 0);
+        if let Some(due) = catch_up.retry_at.max(stalls_at).filter(|due| now < *due) {
             catch_up.timer = Some(self.timers.arm(due, Timer::CatchUp));
             return;
         }
@@ -179,22 +153,22 @@ impl Membership {
         let wants_all = wants().any(|want| want.is_sample);
         let mut runs: BTreeSet<_> = wants().flat_map(|it| &it.heads).map(|it| it.run).collect();
         if wants_all {
-            runs.extend(self.user.log.runs().keys());
+            runs.extend(self.user.log.runs.keys());
         }
         let pull = Pull {
             client: self.local.id(),
             wants_all,
             // Allow for the time until the request arrives.
-            max_age: now.saturating_duration_since(catch_up.joined_at) + self.config.probe_timeout,
+            max_age: catch_up.time_since_join(now) + self.config.probe_timeout,
             // A slow link may have made the earlier pulls time out.
             max_bytes: room.min(MAX_PULL_BYTES >> (2 * catch_up.failures.min(3))) as u64,
             runs: runs.into_iter().take(MAX_ITEMS).map(|run| self.user.held(run)).collect(),
         };
 
-        let kind = StreamRequestKind::CatchUp { body: pull.encode().into() };
+        let kind = StreamRequestKind::CatchUp { body: encode(&pull).into() };
         let id = self.start_exchange(want.peer.clone(), kind, Purpose::CatchUp);
         self.stats.broadcast_pulls += 1;
-        self.user.catch_up.pulled_at = now;
+        self.user.catch_up.stalls_at = Some(now + self.config.probe_timeout);
         self.user.catch_up.running.push((id, want));
         // Arm the timer for the other wants, in case this pull stalls.
         self.continue_catch_up(now);
@@ -223,7 +197,7 @@ impl Membership {
 
         let pulled = match &response {
             StreamResponse::CatchUp(body) => {
-                Pulled::decode(body).map_err(|error| self.count_drop(error.reason())).ok()
+                decode(body).map_err(|it| self.count_drop(it.reason())).ok()
             }
             _ => None,
         };
@@ -235,12 +209,11 @@ impl Membership {
         let catch_up = &mut self.user.catch_up;
         if has_progress || want.heads.is_empty() {
             catch_up.failures = 0;
-            catch_up.retry_at = now;
+            catch_up.retry_at = None;
         } else {
             // After one failure, try the next peer at once.
-            if let Some(doublings) = catch_up.failures.checked_sub(1) {
-                catch_up.retry_at = now + BACKOFF.delay(self.config.gossip_interval, doublings);
-            }
+            let delay = |doublings| BACKOFF.delay(self.config.gossip_interval, doublings);
+            catch_up.retry_at = catch_up.failures.checked_sub(1).map(|it| now + delay(it));
             catch_up.failures = catch_up.failures.saturating_add(1);
             if may_retry && catch_up.wants.len() < MAX_WANTS {
                 catch_up.wants.push_back(want);
@@ -250,13 +223,19 @@ impl Membership {
     }
 
     /// Applies the response to a pull, and returns whether it had anything new.
-    fn take_pulled(&mut self, peer: &Peer, pulled: Pulled<'_>, now: Instant) -> bool {
+    fn take_pulled(&mut self, peer: &Peer, pulled: Vec<PulledRun<'_>>, now: Instant) -> bool {
         let ago = |age| now.checked_sub(age).unwrap_or(now);
+        let catch_up = &self.user.catch_up;
+        // The state from our join has what the seed had by then. The seed may have been cut off
+        // from another peer, for as long as logs reach back.
+        let margin = if peer.name == catch_up.seed { Duration::ZERO } else { MAX_AGE };
+        let covered_age = catch_up.time_since_join(now) + margin;
+
         let mut has_progress = false;
         let mut with_news = Vec::new();
-        let mut rest = Vec::new();
-        let mut cover = Cover::default();
-        for part in &pulled.runs {
+        let mut heads = Vec::new();
+        let mut gaps = Vec::new();
+        for part in &pulled {
             let Ok(origin) = NodeId::new(part.origin) else { continue };
             let news_at = part.gap.as_ref().map_or(now, |gap| ago(gap.age));
             let Some(run) = self.user.log.open(&origin, part.epoch, news_at) else { continue };
@@ -264,53 +243,45 @@ impl Membership {
             self.take_entries(peer, &origin, part, now);
 
             match part.gap.as_ref().filter(|gap| gap.last > self.user.log.through(run)) {
-                Some(gap) if !self.is_covered_by_join(peer, gap.age, now) => {
-                    let PulledRun { through, head, .. } = *part;
-                    cover.0.insert(run, Covered { last_of_gap: gap.last, through, head });
-                }
+                Some(gap) if gap.age < covered_age => gaps.push(Head { run, through: gap.last }),
                 gap => {
-                    let gap = gap.map(|gap| Gap { last: gap.last, since: ago(gap.age) });
+                    let gap = gap.map(|gap| Gap { last: gap.last, since: news_at });
                     self.user.log.adopt(Head { run, through: part.through }, gap);
-                    rest.push(Head { run, through: part.head });
                 }
             }
 
             let has_advanced = self.user.log.through(run) > before;
             has_progress |= has_advanced;
-            if has_advanced && !part.entries.is_empty() {
-                self.user.log.settle((run, part.through), now);
-                with_news.push(run);
-            }
+            with_news.extend((has_advanced && !part.entries.is_empty()).then_some(run));
+            heads.push(Head { run, through: part.head });
         }
 
         self.announce_heads(&with_news, peer.clone(), now);
-        rest.retain(|head| has_progress && self.user.lacks(head));
-        self.want_broadcasts(peer.clone(), rest, false);
-
-        self.start_cover(peer, cover) || has_progress
+        // Fetch one state at a time. Further pulls bring up the other gaps again.
+        let needs_cover = !gaps.is_empty() && self.user.catch_up.cover.is_empty();
+        // A response without news must not start another pull, or a faulty peer could keep us busy.
+        heads.retain(|head| (has_progress || needs_cover) && self.user.lacks(head));
+        self.want_broadcasts(peer.clone(), heads, false);
+        if needs_cover {
+            self.start_cover(peer, gaps, now);
+        }
+        has_progress || needs_cover
     }
 
-    /// Fetches a peer's state, or first asks the seed whether we need it. Returns whether it did
-    /// either.
-    fn start_cover(&mut self, peer: &Peer, cover: Cover) -> bool {
+    /// Fetches a peer's state, or first asks the seed whether we need it.
+    fn start_cover(&mut self, peer: &Peer, gaps: Vec<Head>, now: Instant) {
         let catch_up = &mut self.user.catch_up;
-        // Fetch one state at a time. Further heads bring up the other gaps again.
-        if cover.0.is_empty() || !catch_up.cover.0.is_empty() {
-            return false;
-        }
-
         let is_first = !std::mem::replace(&mut catch_up.has_asked_seed, true);
         let seed = catch_up.seed.as_ref().and_then(|seed| self.members.get(seed));
         let seed = seed.filter(|it| it.state().is_live() && it.catches_up());
         if is_first && let Some(seed) = seed.map(|it| Peer::of(&it.node)).filter(|it| it != peer) {
-            self.want_broadcasts(peer.clone(), cover.heads(), false);
-            self.want_broadcasts(seed, cover.heads(), true);
-        } else {
-            catch_up.cover = cover;
-            self.stats.broadcast_state_fetches += 1;
-            self.start_exchange(peer.clone(), StreamRequestKind::FetchUserState, Purpose::Cover);
+            return self.want_broadcasts(seed, gaps, true);
         }
-        true
+
+        catch_up.cover = gaps;
+        catch_up.stalls_at = Some(now + self.config.probe_timeout);
+        self.stats.broadcast_state_fetches += 1;
+        self.start_exchange(peer.clone(), StreamRequestKind::FetchUserState, Purpose::Cover);
     }
 
     fn take_entries(&mut self, peer: &Peer, origin: &NodeId, part: &PulledRun<'_>, now: Instant) {
@@ -327,38 +298,30 @@ impl Membership {
             let sent_at = now.checked_sub(entry.age).unwrap_or(now);
             if self.take_broadcast(peer.addr, origin, &broadcast, sent_at, now) {
                 self.stats.broadcasts_pulled += 1;
+                // It won't travel in packets from here, so show it to others at once.
+                self.user.log.settle((run_key(origin, part.epoch), entry.sequence), now);
                 // On average, each member serves one copy. Paying for it limits all senders together.
                 self.charge_rounds(entry.payload.len(), sent_at);
             }
         }
     }
 
-    /// Returns whether the state from our join includes broadcasts that `peer` has had for `age`.
-    fn is_covered_by_join(&self, peer: &Peer, age: Duration, now: Instant) -> bool {
-        let catch_up = &self.user.catch_up;
-        // The seed may have been cut off from another peer, for as long as logs reach back.
-        let margin = if peer.name == catch_up.seed { Duration::ZERO } else { MAX_AGE };
-        age >= now.saturating_duration_since(catch_up.joined_at) + margin
-    }
-
     pub(crate) fn cover_answered(&mut self, peer: Peer, response: StreamResponse, now: Instant) {
-        let cover = std::mem::take(&mut self.user.catch_up.cover);
-        let mut is_done = true;
+        let gaps = std::mem::take(&mut self.user.catch_up.cover);
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);
             self.user.catch_up.cover_failures += 1;
-            is_done = self.user.catch_up.cover_failures >= MAX_COVER_FAILURES;
+            if self.user.catch_up.cover_failures < MAX_COVER_FAILURES {
+                return self.continue_catch_up(now);
+            }
         }
 
-        if is_done {
-            self.user.catch_up.cover_failures = 0;
-            for (&run, covered) in &cover.0 {
-                let gap = Gap { last: covered.last_of_gap, since: now };
-                self.user.log.adopt(Head { run, through: covered.through }, Some(gap));
-            }
-            self.announce_heads(&Vec::from_iter(cover.0.keys().copied()), peer.clone(), now);
+        self.user.catch_up.cover_failures = 0;
+        for &end in &gaps {
+            self.user.log.adopt(end, Some(Gap { last: end.through, since: now }));
         }
-        self.want_broadcasts(peer, cover.heads(), false);
+        self.announce_heads(&Vec::from_iter(gaps.iter().map(|end| end.run)), peer, now);
+        self.user.catch_up.retry_at = None;
         self.continue_catch_up(now);
     }
 }

@@ -19,7 +19,7 @@ use crate::message::{Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::run_id::RunId;
 use crate::wire::PacketWriter;
-use crate::wire::catch_up::{Head, Heads, RunKey};
+use crate::wire::catch_up::{Head, Heads, RunKey, decode, encode};
 
 /// How long pings and acks carry a head.
 const SHOWN_FOR: Duration = Duration::from_secs(25);
@@ -41,10 +41,6 @@ pub(super) fn is_running(members: &Members, run: &Run) -> bool {
 }
 
 impl Membership {
-    pub(super) fn own_run(&self) -> RunKey {
-        run_key(self.local.id(), self.user.epoch)
-    }
-
     /// Returns whether every live member, including this one, pulls the broadcasts that it misses.
     pub(crate) fn all_catch_up(&self) -> bool {
         self.members.without_catch_up() == 0
@@ -84,8 +80,10 @@ impl Membership {
         }
 
         // Once a large broadcast has left the log, no member can pull it any more.
-        let gap = self.user.log.runs().get(&self.own_run()).and_then(|run| run.gap);
-        self.user.unconfirmed.take_if(|last| gap.is_some_and(|gap| *last <= gap.last));
+        let log = &self.user.log;
+        self.user
+            .unconfirmed
+            .take_if(|own| log.entries(own.run, own.through..=own.through).count() == 0);
         if self.user.unconfirmed.is_some() {
             for to in self.round_receivers(true, now) {
                 self.announce_large(to);
@@ -103,7 +101,7 @@ impl Membership {
             return;
         }
         let heads = Heads { sender: self.local.id(), is_sample: true, wants_reply: false, heads };
-        if writer.push(&Message::Heads(&heads.encode())) {
+        if writer.push(&Message::Heads(&encode(&heads))) {
             self.stats.count_sent(MessageKind::Heads);
         }
     }
@@ -111,19 +109,19 @@ impl Membership {
     /// Shows all heads to a member that was unreachable, since it may have missed older news too.
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
         self.user.returned_at = Some(now);
-        self.settle_log(now);
         let to = self.members.get(name).map(|record| Peer::of(&record.node));
         self.send_all_heads(to, now);
     }
 
     fn send_all_heads(&mut self, to: impl IntoIterator<Item = Peer>, now: Instant) {
+        self.settle_log(now);
         let heads = self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS).collect();
         self.send_heads(to, Heads { sender: "", is_sample: true, wants_reply: false, heads });
     }
 
     /// Tells a receiver of our round to pull our large broadcasts.
     pub(super) fn announce_large(&mut self, to: Peer) {
-        let heads = vec![self.user.log.head(self.own_run())];
+        let heads = vec![self.user.log.head(run_key(self.local.id(), self.user.epoch))];
         self.send_heads([to], Heads { sender: "", is_sample: false, wants_reply: true, heads });
     }
 
@@ -153,7 +151,7 @@ impl Membership {
         if heads.heads.is_empty() {
             return;
         }
-        let body = Bytes::from(Heads { sender: self.local.id(), ..heads }.encode());
+        let body = Bytes::from(encode(&Heads { sender: self.local.id(), ..heads }));
         for to in to {
             if self.catches_up(&to) {
                 self.send_later(Outgoing::Heads { to, body: body.clone() });
@@ -166,7 +164,7 @@ impl Membership {
     }
 
     pub(crate) fn handle_heads(&mut self, body: &[u8], received: &mut Received, now: Instant) {
-        let heads = match Heads::decode(body) {
+        let heads: Heads<'_> = match decode(body) {
             Ok(heads) => heads,
             Err(error) => return self.count_drop(error.reason()),
         };
@@ -174,13 +172,10 @@ impl Membership {
         let Some(sender) = self.members.get(heads.sender) else { return };
         let sender = Peer::of(&sender.node);
 
-        if let Some(last) = self.user.unconfirmed {
-            let own = self.own_run();
-            let confirms = |head: &Head| head.run == own && head.through >= last;
-            self.user.unconfirmed = (!heads.heads.iter().any(confirms)).then_some(last);
-        }
+        let confirms = |own: &Head, it: &Head| it.run == own.run && it.through >= own.through;
+        self.user.unconfirmed.take_if(|own| heads.heads.iter().any(|it| confirms(own, it)));
 
-        let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).cloned());
+        let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).copied());
         if !lacking.is_empty() {
             self.want_broadcasts(sender, lacking, heads.is_sample);
             self.continue_catch_up(now);

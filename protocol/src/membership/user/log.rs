@@ -4,7 +4,6 @@
 //! replacement, or the state of a node for which this held. Only `seen` decides on duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::hash::Hasher;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -26,18 +25,12 @@ const MAX_RUNS: usize = MAX_ITEMS;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// All nodes must compute the same value.
-fn hash(text: &str, salt: u32) -> u64 {
-    let mut hasher = SipHasher13::new_with_keys(salt.into(), 0);
-    hasher.write(text.as_bytes());
-    hasher.finish()
-}
-
-pub(super) fn run_key(origin: &str, epoch: u32) -> RunKey {
-    RunKey(hash(origin, epoch))
+pub(crate) fn run_key(origin: &str, epoch: u32) -> RunKey {
+    SipHasher13::new_with_keys(epoch.into(), 0).hash(origin.as_bytes()).to_le_bytes()
 }
 
 pub(super) fn name_hash(name: &str) -> NameHash {
-    let [low @ .., _, _, _] = hash(name, 0).to_le_bytes();
+    let [low @ .., _, _, _] = run_key(name, 0);
     low
 }
 
@@ -87,7 +80,7 @@ impl Run {
 
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    runs: BTreeMap<RunKey, Run>,
+    pub(super) runs: BTreeMap<RunKey, Run>,
     /// The runs by their `news_at`.
     news: BTreeSet<(Instant, RunKey)>,
     entries: BTreeMap<(RunKey, u64), Entry>,
@@ -102,10 +95,6 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn runs(&self) -> &BTreeMap<RunKey, Run> {
-        &self.runs
-    }
-
     pub(super) fn through(&self, run: RunKey) -> u64 {
         self.runs.get(&run).map_or(0, |run| run.through)
     }

@@ -5,20 +5,20 @@ use std::net::IpAddr;
 use super::fields::{Field, Fields, Sink};
 use crate::field_error::BodyError;
 
-/// Declares a message body from its fields, in wire order.
-macro_rules! body {
-    (
+/// Declares message bodies from their fields, in wire order.
+macro_rules! bodies {
+    ($(
         $(#[$doc:meta])*
-        $name:ident<$life:lifetime> { $( $field:ident: $type:ty, )* }
-    ) => {
+        $name:ident $(<$life:lifetime>)? { $( $(#[$field_doc:meta])* $field:ident: $type:ty, )* }
+    )*) => { $(
         $(#[$doc])*
-        pub(super) struct $name<$life> {
-            $( pub(super) $field: $type, )*
+        pub(crate) struct $name $(<$life>)? {
+            $( $(#[$field_doc])* pub(crate) $field: $type, )*
         }
 
-        impl<$life> Field<$life> for $name<$life> {
+        impl<'a> Field<'a> for $name $(<$life>)? {
             #[inline(always)]
-            fn read(from: &mut Fields<$life>) -> Result<Self, BodyError> {
+            fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
                 Ok(Self { $( $field: Field::read(from)?, )* })
             }
 
@@ -27,32 +27,27 @@ macro_rules! body {
                 $( self.$field.write(out); )*
             }
         }
-    };
+    )* };
 }
+pub(super) use bodies;
 
-body! {
+bodies! {
     AddrBody<'a> {
         ip: &'a [u8],
         port: u16,
     }
-}
 
-body! {
     SourceBody<'a> {
         node: &'a str,
         addr: AddrBody<'a>,
     }
-}
 
-body! {
     PingBody<'a> {
         sequence: u32,
         node: &'a str,
         source: Option<SourceBody<'a>>,
     }
-}
 
-body! {
     IndirectPingBody<'a> {
         sequence: u32,
         flags: u8,
@@ -60,24 +55,18 @@ body! {
         target: AddrBody<'a>,
         source: Option<SourceBody<'a>>,
     }
-}
 
-body! {
     AckBody<'a> {
         sequence: u32,
         payload: &'a [u8],
     }
-}
 
-body! {
     SuspectOrDeadBody<'a> {
         incarnation: u32,
         node: &'a str,
         from: &'a str,
     }
-}
 
-body! {
     AliveBody<'a> {
         incarnation: u32,
         flags: u8,
@@ -112,7 +101,7 @@ impl<'a> Field<'a> for ExtensionField<'a> {
     }
 }
 
-body! {
+bodies! {
     BroadcastBody<'a> {
         epoch: u32,
         sequence: u64,
@@ -121,33 +110,25 @@ body! {
         origin: &'a str,
         payload: &'a [u8],
     }
-}
 
-body! {
     /// The optional part of a view message that follows the digest.
     ViewSenderBody<'a> {
         flags: u8,
         node: &'a str,
     }
-}
 
-body! {
     CrashCheckBody<'a> {
         step: u8,
         incarnation: u32,
         node: &'a str,
     }
-}
 
-body! {
     /// The state comes first, so that later versions can append fields to the alive message.
     NodeStateBody<'a> {
         state: u8,
         alive: AliveBody<'a>,
     }
-}
 
-body! {
     PushPullBody<'a> {
         flags: u8,
         nodes: u32,

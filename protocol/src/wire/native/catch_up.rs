@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::bodies::bodies;
 use super::fields::{Field, Fields, Sink};
 use crate::field_error::BodyError;
 use crate::message::BroadcastKind;
@@ -9,42 +10,17 @@ use crate::message::BroadcastKind;
 /// Limits each list, so that a body can't take much more memory than its bytes.
 pub(crate) const MAX_ITEMS: usize = 1 << 16;
 
-/// Declares a structure whose fields are encoded in order.
-macro_rules! record {
-    ($(#[$doc:meta])* $name:ident $(<$life:lifetime>)? {
-        $( $(#[$field_doc:meta])* $field:ident: $type:ty, )*
-    }) => {
-        $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, Debug)]
-        pub(crate) struct $name $(<$life>)? {
-            $( $(#[$field_doc])* pub(crate) $field: $type, )*
-        }
-
-        impl<'a> Field<'a> for $name $(<$life>)? {
-            fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
-                Ok(Self { $( $field: Field::read(from)?, )* })
-            }
-
-            fn write(&self, out: &mut impl Sink) {
-                $( self.$field.write(out); )*
-            }
-        }
-    };
-}
-
 /// Identifies one run of one origin.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct RunKey(pub(crate) u64);
+pub(crate) type RunKey = [u8; 8];
 
-record! {
+bodies! {
     /// The number through which a node has every broadcast of a run.
+    #[derive(Clone, Copy, Debug)]
     Head {
         run: RunKey,
         through: u64,
     }
-}
 
-record! {
     Heads<'a> {
         sender: &'a str,
         /// Whether the sender may be ahead in other runs too.
@@ -53,9 +29,7 @@ record! {
         wants_reply: bool,
         heads: Vec<Head>,
     }
-}
 
-record! {
     Pull<'a> {
         client: &'a str,
         /// Whether the client also wants the runs that it doesn't list.
@@ -64,32 +38,20 @@ record! {
         max_bytes: u64,
         runs: Vec<Held>,
     }
-}
 
-record! {
     /// What the client of a pull has of one run.
     Held {
         head: Head,
         /// Further numbers that it has, in ascending order.
         ranges: Vec<Range>,
     }
-}
 
-record! {
     Range {
         first: u64,
         last: u64,
     }
-}
 
-record! {
-    /// The response to a pull.
-    Pulled<'a> {
-        runs: Vec<PulledRun<'a>>,
-    }
-}
-
-record! {
+    /// One run of the list that a pull returns.
     PulledRun<'a> {
         origin: &'a str,
         epoch: u32,
@@ -100,18 +62,14 @@ record! {
         gap: Option<PulledGap>,
         entries: Vec<PulledEntry<'a>>,
     }
-}
 
-record! {
     /// Broadcasts that the client lacks, and that only the server's application state can supply.
     PulledGap {
         last: u64,
         /// How long the server has had all of them.
         age: Duration,
     }
-}
 
-record! {
     PulledEntry<'a> {
         sequence: u64,
         kind: BroadcastKind,
@@ -120,32 +78,23 @@ record! {
     }
 }
 
-/// Gives the bodies of messages their codec.
-macro_rules! bodies {
-    ($( $name:ident ),*) => { $(
-        impl<'a> $name<'a> {
-            pub(crate) fn decode(body: &'a [u8]) -> Result<Self, BodyError> {
-                Field::read(&mut Fields(body))
-            }
-
-            pub(crate) fn encode(&self) -> Vec<u8> {
-                let mut out = Vec::with_capacity(self.encoded_len());
-                self.write(&mut out);
-                out
-            }
-        }
-    )* };
+pub(crate) fn decode<'a, T: Field<'a>>(body: &'a [u8]) -> Result<T, BodyError> {
+    T::read(&mut Fields(body))
 }
 
-bodies!(Heads, Pull, Pulled);
+pub(crate) fn encode<'a>(body: &impl Field<'a>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(body.encoded_len());
+    body.write(&mut out);
+    out
+}
 
 impl<'a> Field<'a> for RunKey {
     fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
-        Ok(Self(u64::from_le_bytes(from.array()?)))
+        from.array()
     }
 
     fn write(&self, out: &mut impl Sink) {
-        out.put(&self.0.to_le_bytes());
+        out.put(self);
     }
 }
 
@@ -163,10 +112,7 @@ impl<'a> Field<'a> for BroadcastKind {
         match self {
             Self::Unlogged => out.put(&[0]),
             Self::Unique => out.put(&[1]),
-            Self::Named(hash) => {
-                out.put(&[2]);
-                out.put(hash);
-            }
+            Self::Named([a, b, c, d, e]) => out.put(&[2, *a, *b, *c, *d, *e]),
         }
     }
 }
@@ -200,8 +146,6 @@ impl<'a, T: Field<'a>> Field<'a> for Vec<T> {
 
     fn write(&self, out: &mut impl Sink) {
         (self.len() as u64).write(out);
-        for item in self {
-            item.write(out);
-        }
+        self.iter().for_each(|item| item.write(out));
     }
 }

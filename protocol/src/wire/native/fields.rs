@@ -18,7 +18,7 @@ const TWO_BYTES: u8 = 251;
 const FOUR_BYTES: u8 = 252;
 const EIGHT_BYTES: u8 = 253;
 
-pub(super) trait Sink {
+pub(crate) trait Sink {
     fn put(&mut self, bytes: &[u8]);
 }
 
@@ -77,7 +77,7 @@ impl Sink for Length {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+pub(crate) struct Fields<'a>(pub(super) &'a [u8]);
 
 const OUT_OF_RANGE: BodyError = BodyError::Malformed("a number is out of range");
 
@@ -90,7 +90,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-pub(super) trait Field<'a>: Sized {
+pub(crate) trait Field<'a>: Sized {
     fn read(from: &mut Fields<'a>) -> Result<Self, BodyError>;
 
     fn write(&self, out: &mut impl Sink);
