@@ -95,7 +95,7 @@ fn check(mut input: &[u8]) -> bool {
 
 fn seeds() -> Vec<Vec<u8>> {
     let steps: [(u8, &[u8]); 5] = [
-        (0, b"\x01b\x01\x01\x01RUN KEY.\x03"),
+        (0, b"\x01b\x03\x01RUN KEY.\x03"),
         (2, b"\x01\x01b\x09\x03\x03\x01\x01\x64\x02\x02\x01\x05\x01x\x03\x02NAME.\x05\x01y"),
         (2, b"\0"),
         (1, b"\x01b\x01\xfa\xfa\x01RUN KEY.\x01\x01\x03\x04"),

@@ -58,7 +58,7 @@ pub fn messages() -> Vec<Message<'static>> {
         Message::Broadcast(broadcast),
         Message::View(View { digest: 5, node: "a", ask: true }),
         Message::Sync(&[4; 9]),
-        Message::Heads(b"\x01a\x01\0\x01RUN KEY.\x03"),
+        Message::Heads(b"\x01a\x01\x01RUN KEY.\x03"),
         Message::MemberState(b"abc\x03\x01a\x01a\0\0\0\x01\x02\0\0\x01k\x01\x01\x01v\0"),
         Message::Early(Early { id: [6; 16], origin: "a", payload: b"hi" }),
         Message::Early(Early { id: [6; 16], origin: "", payload: b"" }),

@@ -87,6 +87,7 @@ impl Membership {
         if waiting.is_none() {
             self.io.push_event(Event::BroadcastDone(done));
         }
+        self.seek_confirmation(now);
         done
     }
 

@@ -27,13 +27,13 @@ fn broadcast(sequence: u64, kind: BroadcastKind, payload: &[u8]) -> Message<'_> 
 
 fn heads_of(sender: &str) -> Vec<u8> {
     let heads = vec![Head { run: run_key("n1", 1), through: 3 }];
-    catch_up::encode(&Heads { sender, is_sample: true, wants_reply: false, heads })
+    catch_up::encode(&Heads { sender, flags: catch_up::SAMPLE, heads })
 }
 
 fn pull_by(client: &str) -> Vec<u8> {
     catch_up::encode(&Pull {
         client,
-        wants_all: true,
+        flags: catch_up::SAMPLE,
         max_age: secs(300),
         max_bytes: u64::MAX,
         runs: vec![],

@@ -5,23 +5,23 @@
 //! itself. Pulled broadcasts aren't forwarded, since they would look new, and so reach joiners.
 //!
 //! The peer's application state covers what its log can't supply: broadcasts that have expired, or
-//! that are older than our join. The seed's state has usually covered the latter already, but only
-//! the seed can tell which ones it had, so we ask it before we fetch the first state.
+//! that are older than our join or the peer's. Before we fetch it, we ask a second member, whose
+//! log may reach further. The first time, that's the seed, which alone can tell what its state had.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::mem::replace;
 use std::time::{Duration, Instant};
 
 use super::UserBroadcasts;
 use super::log::{Gap, MAX_AGE, run_key};
 use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::Doubling;
+use crate::membership::table::members::Record;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Membership, OperationId, StreamRequestKind, StreamResponse};
 use crate::message::{Broadcast, BroadcastKind};
 use crate::node::{NodeId, Peer};
-use crate::wire::catch_up::{
-    Head, Held, MAX_ITEMS, Pull, PulledRun, Range, RunKey, decode, encode,
-};
+use crate::wire::catch_up::{self, Head, Held, MAX_ITEMS, Pull, PulledRun, Range, RunKey, SAMPLE};
 
 /// The size of a response, unless the application has less room or pulls have failed.
 pub(super) const MAX_PULL_BYTES: usize = 1 << 20;
@@ -54,6 +54,8 @@ pub(super) struct CatchUp {
     /// The member whose application state we got at our join.
     seed: Option<NodeId>,
     has_asked_seed: bool,
+    /// Whether we have asked a second member about the current gap.
+    has_asked_other: bool,
     /// Newest first.
     wants: VecDeque<Want>,
     running: Vec<(OperationId, Want)>,
@@ -69,6 +71,11 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
+    /// Returns `false` while our pulls keep failing. If streams are blocked, other members' do too.
+    pub(super) fn is_working(&self) -> bool {
+        self.failures < 2
+    }
+
     fn time_since_join(&self, now: Instant) -> Duration {
         self.joined_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
@@ -84,7 +91,7 @@ impl UserBroadcasts {
     /// Notes an exchange of states with another node. Only the first one since our start or our
     /// leave is our join.
     pub(crate) fn note_merge(&mut self, with: Option<&NodeId>) {
-        if !std::mem::replace(&mut self.catch_up.has_joined, true) {
+        if !replace(&mut self.catch_up.has_joined, true) {
             self.catch_up.seed = with.cloned();
             self.catch_up.has_asked_seed = false;
         }
@@ -157,7 +164,7 @@ impl Membership {
         }
         let pull = Pull {
             client: self.local.id(),
-            wants_all,
+            flags: if wants_all { SAMPLE } else { 0 },
             // Allow for the time until the request arrives.
             max_age: catch_up.time_since_join(now) + self.config.probe_timeout,
             // A slow link may have made the earlier pulls time out.
@@ -165,7 +172,7 @@ impl Membership {
             runs: runs.into_iter().take(MAX_ITEMS).map(|run| self.user.held(run)).collect(),
         };
 
-        let kind = StreamRequestKind::CatchUp { body: encode(&pull).into() };
+        let kind = StreamRequestKind::CatchUp { body: catch_up::encode(&pull).into() };
         let id = self.start_exchange(want.peer.clone(), kind, Purpose::CatchUp);
         self.stats.broadcast_pulls += 1;
         self.user.catch_up.stalls_at = Some(now + self.config.probe_timeout);
@@ -197,7 +204,7 @@ impl Membership {
 
         let pulled = match &response {
             StreamResponse::CatchUp(body) => {
-                decode(body).map_err(|it| self.count_drop(it.reason())).ok()
+                catch_up::decode(body).map_err(|it| self.count_drop(it.reason())).ok()
             }
             _ => None,
         };
@@ -252,32 +259,40 @@ impl Membership {
 
             let has_advanced = self.user.log.through(run) > before;
             has_progress |= has_advanced;
-            with_news.extend((has_advanced && !part.entries.is_empty()).then_some(run));
+            with_news.extend(
+                (has_advanced && !part.entries.is_empty()).then(|| self.user.log.head(run)),
+            );
             heads.push(Head { run, through: part.head });
         }
 
-        self.announce_heads(&with_news, peer.clone(), now);
+        self.announce_heads(with_news, catch_up::NO_FLAGS, Some(peer.clone()), now);
         // Fetch one state at a time. Further pulls bring up the other gaps again.
         let needs_cover = !gaps.is_empty() && self.user.catch_up.cover.is_empty();
         // A response without news must not start another pull, or a faulty peer could keep us busy.
         heads.retain(|head| (has_progress || needs_cover) && self.user.lacks(head));
         self.want_broadcasts(peer.clone(), heads, false);
+        self.user.catch_up.has_asked_other &= !(has_progress && gaps.is_empty());
         if needs_cover {
             self.start_cover(peer, gaps, now);
         }
         has_progress || needs_cover
     }
 
-    /// Fetches a peer's state, or first asks the seed whether we need it.
+    /// Fetches a peer's state, or first asks a second member whether we need it.
     fn start_cover(&mut self, peer: &Peer, gaps: Vec<Head>, now: Instant) {
-        let catch_up = &mut self.user.catch_up;
-        let is_first = !std::mem::replace(&mut catch_up.has_asked_seed, true);
-        let seed = catch_up.seed.as_ref().and_then(|seed| self.members.get(seed));
-        let seed = seed.filter(|it| it.state().is_live() && it.catches_up());
-        if is_first && let Some(seed) = seed.map(|it| Peer::of(&it.node)).filter(|it| it != peer) {
-            return self.want_broadcasts(seed, gaps, true);
+        if !replace(&mut self.user.catch_up.has_asked_other, true) {
+            let is_first = !replace(&mut self.user.catch_up.has_asked_seed, true);
+            let seed = self.user.catch_up.seed.clone().filter(|_| is_first);
+            let is_other = |it: &Record| it.catches_up() && peer.name.as_ref() != Some(&it.id);
+            let is_seed = |it: &Record| is_other(it) && seed.as_ref() == Some(&it.id);
+            let seed = self.select(now).any_alive(1, is_seed).pop();
+            if let Some(at) = seed.or_else(|| self.select(now).any_alive(1, is_other).pop()) {
+                return self.want_broadcasts(self.peer_at(at), gaps, true);
+            }
         }
 
+        let catch_up = &mut self.user.catch_up;
+        catch_up.has_asked_other = false;
         catch_up.cover = gaps;
         catch_up.stalls_at = Some(now + self.config.probe_timeout);
         self.stats.broadcast_state_fetches += 1;
@@ -320,7 +335,7 @@ impl Membership {
         for &end in &gaps {
             self.user.log.adopt(end, Some(Gap { last: end.through, since: now }));
         }
-        self.announce_heads(&Vec::from_iter(gaps.iter().map(|end| end.run)), peer, now);
+        self.announce_heads(gaps, SAMPLE, Some(peer), now);
         self.user.catch_up.retry_at = None;
         self.continue_catch_up(now);
     }

@@ -19,14 +19,16 @@ use crate::message::{Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::run_id::RunId;
 use crate::wire::PacketWriter;
-use crate::wire::catch_up::{Head, Heads, RunKey, decode, encode};
+use crate::wire::catch_up::{CONFIRM, Head, Heads, NO_FLAGS, RunKey, SAMPLE, decode, encode};
 
 /// How long pings and acks carry a head.
 const SHOWN_FOR: Duration = Duration::from_secs(25);
 /// How long we announce all heads after a member has returned. Probes are slow after an outage, and
 /// its last broadcasts had not yet settled when it ended.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(10);
-const MAX_HEADS: usize = 64;
+const MAX_HEADS: usize = 48;
+/// Limits the packets of one announcement.
+const MAX_PACKETS: usize = 32;
 /// The size of a head whose number is below 2^32.
 const HEAD_BYTES: usize = 13;
 /// Broadcasts count as frequent while this many have arrived within [`FREQUENT_WITHIN`]. The state
@@ -72,23 +74,40 @@ impl Membership {
         self.user.log.expire(|run| is_running(&self.members, run), now);
         self.continue_catch_up(now);
 
-        if self.user.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR)
-            && self.user.log.recent_heads(MAX_AGE, now).next().is_some()
-        {
-            let to = self.round_receivers(true, now);
-            self.send_all_heads(to, now);
-        }
-
-        // Once a large broadcast has left the log, no member can pull it any more.
+        let is_returning = self.user.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR);
         let log = &self.user.log;
-        self.user
-            .unconfirmed
-            .take_if(|own| log.entries(own.run, own.through..=own.through).count() == 0);
-        if self.user.unconfirmed.is_some() {
-            for to in self.round_receivers(true, now) {
-                self.announce_large(to);
-            }
+        let heads = if log.recent_heads(SHOWN_FOR, now).nth(MAX_HEADS).is_some() {
+            // Pings only have room for the newest heads, and may never show the others.
+            let since = self.user.announced_at.replace(now);
+            log.recent_heads(since.map_or(SHOWN_FOR, |at| SHOWN_FOR.min(now - at)), now).collect()
+        } else {
+            log.recent_heads(MAX_AGE, now).take(if is_returning { MAX_HEADS } else { 0 }).collect()
+        };
+        self.announce_heads(heads, SAMPLE, None, now);
+
+        // No member can pull what has left the log.
+        let gap = self.user.log.runs.get(&self.own_run()).and_then(|run| run.gap);
+        self.user.confirmed = self.user.confirmed.max(gap.map_or(0, |gap| gap.last));
+        self.seek_confirmation(now);
+    }
+
+    /// Returns whether this node may be the only one that has its last broadcasts.
+    #[doc(hidden)]
+    pub fn has_unconfirmed_broadcasts(&self) -> bool {
+        self.user.confirmed < self.user.last_logged && self.all_catch_up() && self.has_alive_peers()
+    }
+
+    /// Announces our head if members must pull from us: a large broadcast, or any before we exit.
+    pub(crate) fn seek_confirmation(&mut self, now: Instant) {
+        let is_leaving = self.local.has_left() && self.has_unconfirmed_broadcasts();
+        if is_leaving || self.user.confirmed < self.user.last_large {
+            let to = self.round_receivers(true, now);
+            self.announce_own(to, now);
         }
+    }
+
+    fn own_run(&self) -> RunKey {
+        run_key(self.local.id(), self.user.epoch)
     }
 
     /// Adds heads to a ping or an ack, in at most half of its space.
@@ -100,7 +119,7 @@ impl Membership {
         if heads.is_empty() || !self.catches_up(to) {
             return;
         }
-        let heads = Heads { sender: self.local.id(), is_sample: true, wants_reply: false, heads };
+        let heads = Heads { sender: self.local.id(), flags: SAMPLE, heads };
         if writer.push(&Message::Heads(&encode(&heads))) {
             self.stats.count_sent(MessageKind::Heads);
         }
@@ -109,32 +128,33 @@ impl Membership {
     /// Shows all heads to a member that was unreachable, since it may have missed older news too.
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
         self.user.returned_at = Some(now);
-        let to = self.members.get(name).map(|record| Peer::of(&record.node));
-        self.send_all_heads(to, now);
-    }
-
-    fn send_all_heads(&mut self, to: impl IntoIterator<Item = Peer>, now: Instant) {
         self.settle_log(now);
-        let heads = self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS).collect();
-        self.send_heads(to, Heads { sender: "", is_sample: true, wants_reply: false, heads });
+        let heads = Vec::from_iter(self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS));
+        let to = self.members.get(name).map(|record| Peer::of(&record.node));
+        self.send_heads(to, &heads, SAMPLE);
     }
 
-    /// Tells a receiver of our round to pull our large broadcasts.
-    pub(super) fn announce_large(&mut self, to: Peer) {
-        let heads = vec![self.user.log.head(run_key(self.local.id(), self.user.epoch))];
-        self.send_heads([to], Heads { sender: "", is_sample: false, wants_reply: true, heads });
+    /// Tells members to pull what they lack of our broadcasts, and to reply once they have all.
+    pub(super) fn announce_own(&mut self, to: impl IntoIterator<Item = Peer>, now: Instant) {
+        let own = Head { run: self.own_run(), through: self.user.last_logged };
+        self.user.log.settle((own.run, own.through), now);
+        self.send_heads(to, &[own], CONFIRM);
     }
 
-    /// Passes on the heads that a pull from `source` has advanced.
-    pub(super) fn announce_heads(&mut self, runs: &[RunKey], source: Peer, now: Instant) {
-        if runs.is_empty() {
-            return;
+    /// Sends heads to the receivers of a round, and to the `source` of the pull that advanced them.
+    /// That may be the origin, which waits for this before it leaves.
+    pub(super) fn announce_heads(
+        &mut self,
+        heads: Vec<Head>,
+        flags: u8,
+        source: Option<Peer>,
+        now: Instant,
+    ) {
+        if !heads.is_empty() {
+            let mut to = self.round_receivers(source.is_none(), now);
+            to.extend(source.filter(|source| !to.contains(source)));
+            self.send_heads(to, &heads, flags);
         }
-        // The source may be the origin, which waits for this before it leaves.
-        let mut to = self.round_receivers(false, now);
-        to.extend((!to.contains(&source)).then_some(source));
-        let heads = runs.iter().map(|run| self.user.log.head(*run)).collect();
-        self.send_heads(to, Heads { sender: "", is_sample: false, wants_reply: false, heads });
     }
 
     fn round_receivers(&mut self, is_author: bool, now: Instant) -> Vec<Peer> {
@@ -143,18 +163,14 @@ impl Membership {
         positions.into_iter().map(|position| self.peer_at(position)).collect()
     }
 
-    /// Sends as many heads as fit a packet, under this node's name.
-    fn send_heads(&mut self, to: impl IntoIterator<Item = Peer>, mut heads: Heads<'_>) {
+    fn send_heads(&mut self, to: impl IntoIterator<Item = Peer>, heads: &[Head], flags: u8) {
         let count = (self.io.largest_part_bytes() / 2 / HEAD_BYTES).clamp(1, MAX_HEADS);
-        heads.is_sample |= heads.heads.len() > count;
-        heads.heads.truncate(count);
-        if heads.heads.is_empty() {
-            return;
-        }
-        let body = Bytes::from(encode(&Heads { sender: self.local.id(), ..heads }));
-        for to in to {
-            if self.catches_up(&to) {
-                self.send_later(Outgoing::Heads { to, body: body.clone() });
+        let to = Vec::from_iter(to.into_iter().filter(|to| self.catches_up(to)));
+        for heads in heads.chunks(count).take(MAX_PACKETS) {
+            let body = encode(&Heads { sender: self.local.id(), flags, heads: heads.to_vec() });
+            let body = Bytes::from(body);
+            for to in &to {
+                self.send_later(Outgoing::Heads { to: to.clone(), body: body.clone() });
             }
         }
     }
@@ -172,15 +188,17 @@ impl Membership {
         let Some(sender) = self.members.get(heads.sender) else { return };
         let sender = Peer::of(&sender.node);
 
-        let confirms = |own: &Head, it: &Head| it.run == own.run && it.through >= own.through;
-        self.user.unconfirmed.take_if(|own| heads.heads.iter().any(|it| confirms(own, it)));
+        let own = self.own_run();
+        if let Some(head) = heads.heads.iter().find(|head| head.run == own) {
+            self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
+        }
 
         let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).copied());
         if !lacking.is_empty() {
-            self.want_broadcasts(sender, lacking, heads.is_sample);
+            self.want_broadcasts(sender, lacking, heads.flags & SAMPLE != 0);
             self.continue_catch_up(now);
-        } else if heads.wants_reply && self.take_answer(received) {
-            self.send_heads([sender], Heads { wants_reply: false, ..heads });
+        } else if heads.flags & CONFIRM != 0 && self.take_answer(received) {
+            self.send_heads([sender], &heads.heads, NO_FLAGS);
         }
     }
 }

@@ -41,8 +41,8 @@ impl Membership {
         self.settle_log(now);
         let log = &self.user.log;
         let held: BTreeMap<_, _> = pull.runs.iter().map(|held| (held.head.run, held)).collect();
-        let keys =
-            if pull.wants_all { Vec::from_iter(log.runs.keys()) } else { held.keys().collect() };
+        let wants_all = pull.flags & catch_up::SAMPLE != 0;
+        let keys = if wants_all { Vec::from_iter(log.runs.keys()) } else { held.keys().collect() };
         let mut bytes_left = pull.max_bytes.clamp(1, MAX_PULL_BYTES as u64) as usize;
 
         let mut pulled = Vec::new();

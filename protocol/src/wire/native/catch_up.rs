@@ -10,6 +10,12 @@ use crate::message::BroadcastKind;
 /// Limits each list, so that a body can't take much more memory than its bytes.
 pub(crate) const MAX_ITEMS: usize = 1 << 16;
 
+pub(crate) const NO_FLAGS: u8 = 0;
+/// On heads, the sender may be ahead in other runs too. On a pull, the client wants those as well.
+pub(crate) const SAMPLE: u8 = 1;
+/// The receiver of these heads should reply once it has their broadcasts.
+pub(crate) const CONFIRM: u8 = 2;
+
 /// Identifies one run of one origin.
 pub(crate) type RunKey = [u8; 8];
 
@@ -23,17 +29,13 @@ bodies! {
 
     Heads<'a> {
         sender: &'a str,
-        /// Whether the sender may be ahead in other runs too.
-        is_sample: bool,
-        /// Whether the receiver should reply once it has these broadcasts.
-        wants_reply: bool,
+        flags: u8,
         heads: Vec<Head>,
     }
 
     Pull<'a> {
         client: &'a str,
-        /// Whether the client also wants the runs that it doesn't list.
-        wants_all: bool,
+        flags: u8,
         max_age: Duration,
         max_bytes: u64,
         runs: Vec<Held>,
@@ -114,16 +116,6 @@ impl<'a> Field<'a> for BroadcastKind {
             Self::Unique => out.put(&[1]),
             Self::Named([a, b, c, d, e]) => out.put(&[2, *a, *b, *c, *d, *e]),
         }
-    }
-}
-
-impl<'a> Field<'a> for bool {
-    fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
-        Ok(u8::read(from)? != 0)
-    }
-
-    fn write(&self, out: &mut impl Sink) {
-        u8::from(*self).write(out);
     }
 }
 

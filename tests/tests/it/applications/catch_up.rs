@@ -605,3 +605,54 @@ async fn queued_broadcasts_are_sent_after_rounds_are_disabled() {
     world.add_member(0).await;
     world.converge().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn broadcasts_just_before_a_leave_survive_a_brief_outage() {
+    for setup in STATELESS.variants() {
+        let mut world = setup.start().await;
+        world.cut_off(|number| number == 0);
+        for _ in 0..20 {
+            world.write(0, SMALL).await;
+        }
+        let leaving = world.members[0].0.clone();
+        tokio::spawn(async move {
+            leaving.leave(10 * SECOND).await.unwrap();
+            leaving.shutdown().await;
+        });
+        world.away = Some(0);
+        sleep(STEP).await;
+        world.converge().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_asks_a_second_log_if_the_first_is_a_newcomers() {
+    for heal_delay in 0..8 {
+        let mut world = STATELESS.start().await;
+        world.cut_off(|number| number == 2);
+        world.write_for(SECOND / 2).await;
+        sleep(3 * SECOND).await;
+        world.members[1].0.leave(5 * SECOND).await.unwrap();
+        world.members[1].0.shutdown().await;
+        world.members[1] = world.start(1, 0, |_| {}).await;
+
+        // The new process isn't meant to get the old broadcasts.
+        world.members[1].1.items.lock().unwrap().extend(0..world.written);
+        sleep(3 * SECOND + heal_delay * STEP).await;
+        world.converge().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_missed_broadcast_is_found_among_more_origins_than_a_ping_holds() {
+    let mut world = Setup { size: 90, ..STATELESS }.start().await;
+    world.cut_off(|number| number == 2);
+    world.write(0, SMALL).await;
+    sleep(SECOND / 2).await;
+    world.cluster.network().heal();
+    for number in 1..90 {
+        world.write(number, SMALL).await;
+    }
+    world.converge().await;
+}

@@ -79,6 +79,10 @@ struct Regions {
 impl Setup {
     /// Starts the members. If `is_split`, the first region forms a cluster of its own.
     async fn start(self, is_split: bool) -> Regions {
+        self.start_for(is_split, 70 * SECOND).await
+    }
+
+    async fn start_for(self, is_split: bool, time: Duration) -> Regions {
         let cluster =
             if self.is_quic { quic_links::cluster() } else { Cluster::in_memory(self.seed) };
         let delay = Duration::from_millis(if self.is_wan { 60 } else { 1 });
@@ -103,7 +107,7 @@ impl Setup {
             nodes.push(node);
             sets.push(set);
         }
-        sleep(70 * SECOND).await;
+        sleep(time).await;
         Regions { cluster, nodes, sets }
     }
 
@@ -402,4 +406,13 @@ async fn an_entry_that_was_deleted_with_its_member_returns_with_it() {
         sleep(5 * SECOND).await;
         assert_eq!(sizes(), [3, 3, 3], "after return {time}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clusters_that_merge_just_after_their_start_converge_within_seconds() {
+    let regions = Setup { size: 12, ..NINE }.start_for(true, SECOND).await;
+    regions.write_on_both_sides();
+    regions.nodes[0].join(addr(1)).await.unwrap();
+    let lag = regions.lag(2).await;
+    assert!(lag <= 5 * SECOND, "{lag:?}");
 }
