@@ -31,11 +31,13 @@ impl Node {
     fn new() -> Self {
         let now = Instant::now();
         let config = Config::lan();
-        let machine = Membership::new(config, id("a"), V6, "".into(), 1, now, Box::new(())).unwrap();
+        let machine =
+            Membership::new(config, id("a"), V6, "".into(), 1, now, Box::new(())).unwrap();
         let mut node = Self { machine, now, running: Vec::new() };
 
         let versions = Versions::default();
-        let alive = Alive { incarnation: 1, node: "b", addr: V4, meta: b"", versions, wide_ipv4: false };
+        let alive =
+            Alive { incarnation: 1, node: "b", addr: V4, meta: b"", versions, wide_ipv4: false };
         node.receive(Message::announcement(alive, EXTENSIONS));
         node
     }

@@ -98,7 +98,13 @@ pub fn key_seeds() -> Vec<Vec<u8>> {
         KeyResult::NotSaved("disk full".to_owned()),
     ];
     let question = status::Question { to: Some(id("b")), lacks_key: Some((id("a"), samples::V6)) };
-    let answer = status::Status { name: id("b"), is_saved: true, saw_leave: true, keys, failed: vec![id("c")] };
+    let answer = status::Status {
+        name: id("b"),
+        is_saved: true,
+        saw_leave: true,
+        keys,
+        failed: vec![id("c")],
+    };
 
     let mut seeds = vec![(0, asking.greeting()), (0, question.encode()), (0, answer.encode())];
     seeds.push(answering.challenge());
@@ -124,7 +130,10 @@ pub fn check_user_state(body: &[u8]) -> bool {
 pub fn user_state_seeds() -> Vec<Vec<u8>> {
     let own = user_state::Digest::of(b"state");
     let question = user_state::Question { from: id("a"), to: id("b"), own, held: None };
-    vec![question.encode(), user_state::Answer { wanted: true, follows: true, own, accepts_repair: true }.encode()]
+    vec![
+        question.encode(),
+        user_state::Answer { wanted: true, follows: true, own, accepts_repair: true }.encode(),
+    ]
 }
 
 /// Checks that an extension field stays unchanged, and reads its values.

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use memberlist_protocol::message::{
-    Ack, Alive, Broadcast, BroadcastKind, CrashCheck, CrashStep, Dead, Early, IndirectPing, Message, Nack, Ping,
-    PingSource, Suspect, View,
+    Ack, Alive, Broadcast, BroadcastKind, CrashCheck, CrashStep, Dead, Early, IndirectPing,
+    Message, Nack, Ping, PingSource, Suspect, View,
 };
 use memberlist_protocol::wire::stream::{RemoteRecord, SnapshotRecord};
 use memberlist_protocol::{Extensions, Node, NodeId, NodeState, Versions};
@@ -41,8 +41,15 @@ pub fn messages() -> Vec<Message<'static>> {
     };
     let indirect = IndirectPing { sequence: 1, node: "a", target: V4, nack: true, source: SOURCE };
     let kind = BroadcastKind::Named([3; 5]);
-    let broadcast =
-        Broadcast { origin: "a", epoch: 9, sequence: 1 << 40, hops: 2, priority: 1, payload: b"x", kind };
+    let broadcast = Broadcast {
+        origin: "a",
+        epoch: 9,
+        sequence: 1 << 40,
+        hops: 2,
+        priority: 1,
+        payload: b"x",
+        kind,
+    };
     vec![
         Message::Ping(PING),
         Message::IndirectPing(indirect),

@@ -19,8 +19,6 @@ pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that an entry takes in addition to its payload.
 const ENTRY_BYTES: usize = 192;
-/// Limits the runs, since nothing proves who sent a broadcast. A pull must be able to list all.
-const MAX_RUNS: usize = MAX_ITEMS;
 /// How often we look for runs that have ended.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -128,7 +126,8 @@ impl Log {
     pub(super) fn open(&mut self, origin: &NodeId, epoch: u32, news_at: Instant) -> Option<RunKey> {
         let key = run_key(origin, epoch);
         if !self.runs.contains_key(&key) {
-            if self.runs.len() >= MAX_RUNS {
+            // Nothing proves who sent a broadcast, and a pull must be able to list all runs.
+            if self.runs.len() >= MAX_ITEMS {
                 return None;
             }
             let origin = origin.clone();
@@ -177,17 +176,17 @@ impl Log {
     }
 
     /// Gives one of our queued broadcasts its number, logs it, and returns its new encoding.
-    pub(super) fn number_own(
+    pub(super) fn add_own(
         &mut self,
-        (own, epoch): (&NodeId, u32),
+        (own, epoch, sequence): (&NodeId, u32, u64),
+        kind: BroadcastKind,
         queued: &Encoded,
-        sequence: u64,
         now: Instant,
     ) -> Encoded {
         let mut bytes = Vec::new();
         Dialect::Native.decode(queued.any(), |message| {
             if let Ok(Message::Broadcast(broadcast)) = message {
-                let broadcast = Broadcast { epoch, sequence, ..broadcast };
+                let broadcast = Broadcast { epoch, sequence, kind, ..broadcast };
                 self.insert(own, &broadcast, now, now);
                 Dialect::Native.encode(&Message::Broadcast(broadcast), &mut bytes);
             }
@@ -245,10 +244,8 @@ impl Log {
                 return;
             }
             self.order.pop_front();
-            match self.settled.checked_sub(1) {
-                Some(settled) => self.settled = settled,
-                None => self.settle(id, now),
-            }
+            self.settle(id, self.entries[&id].arrived_at);
+            self.settled = self.settled.saturating_sub(1);
             self.remove(id);
         }
     }
