@@ -265,7 +265,7 @@ impl Membership {
             heads.push(Head { run, through: part.head });
         }
 
-        self.announce_heads(with_news, catch_up::NO_FLAGS, Some(peer.clone()), now);
+        self.announce_heads(&with_news, peer, now);
         // Fetch one state at a time. Further pulls bring up the other gaps again.
         let needs_cover = !gaps.is_empty() && self.user.catch_up.cover.is_empty();
         // A response without news must not start another pull, or a faulty peer could keep us busy.
@@ -335,8 +335,9 @@ impl Membership {
         for &end in &gaps {
             self.user.log.adopt(end, Some(Gap { last: end.through, since: now }));
         }
-        self.announce_heads(gaps, SAMPLE, Some(peer), now);
-        self.user.catch_up.retry_at = None;
+        self.announce_heads(&gaps, &peer, now);
+        // The pulls that found the same gap meanwhile were no failures.
+        (self.user.catch_up.failures, self.user.catch_up.retry_at) = (0, None);
         self.continue_catch_up(now);
     }
 }

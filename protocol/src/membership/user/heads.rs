@@ -76,14 +76,18 @@ impl Membership {
 
         let is_returning = self.user.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR);
         let log = &self.user.log;
-        let heads = if log.recent_heads(SHOWN_FOR, now).nth(MAX_HEADS).is_some() {
+        let heads: Vec<_> = if log.recent_heads(SHOWN_FOR, now).nth(MAX_HEADS).is_some() {
             // Pings only have room for the newest heads, and may never show the others.
             let since = self.user.announced_at.replace(now);
             log.recent_heads(since.map_or(SHOWN_FOR, |at| SHOWN_FOR.min(now - at)), now).collect()
         } else {
             log.recent_heads(MAX_AGE, now).take(if is_returning { MAX_HEADS } else { 0 }).collect()
         };
-        self.announce_heads(heads, SAMPLE, None, now);
+        if !heads.is_empty() {
+            // Only an outage justifies a copy from every member to every zone.
+            let to = self.round_receivers(is_returning, now);
+            self.send_heads(to, &heads, SAMPLE);
+        }
 
         // No member can pull what has left the log.
         let gap = self.user.log.runs.get(&self.own_run()).and_then(|run| run.gap);
@@ -143,17 +147,11 @@ impl Membership {
 
     /// Sends heads to the receivers of a round, and to the `source` of the pull that advanced them.
     /// That may be the origin, which waits for this before it leaves.
-    pub(super) fn announce_heads(
-        &mut self,
-        heads: Vec<Head>,
-        flags: u8,
-        source: Option<Peer>,
-        now: Instant,
-    ) {
+    pub(super) fn announce_heads(&mut self, heads: &[Head], source: &Peer, now: Instant) {
         if !heads.is_empty() {
-            let mut to = self.round_receivers(source.is_none(), now);
-            to.extend(source.filter(|source| !to.contains(source)));
-            self.send_heads(to, &heads, flags);
+            let mut to = self.round_receivers(false, now);
+            to.extend((!to.contains(source)).then(|| source.clone()));
+            self.send_heads(to, heads, NO_FLAGS);
         }
     }
 

@@ -656,3 +656,18 @@ async fn a_missed_broadcast_is_found_among_more_origins_than_a_ping_holds() {
     }
     world.converge().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn constant_replacements_cause_no_duplicates_of_other_broadcasts() {
+    let mut world = STATELESS.start().await;
+    for _ in 0..12 {
+        for _ in 0..5000 {
+            world.write_with(0, SMALL, Relation::Named("hot".into())).await;
+        }
+        world.write_with(0, SMALL, Relation::Invalidating(Box::new(|_| false))).await;
+        sleep(STEP / 5).await;
+    }
+    sleep(10 * SECOND).await;
+    let messages = world.messages(1);
+    assert_eq!(messages.iter().filter(|item| *item % 5001 == 5000).count(), 12);
+}
