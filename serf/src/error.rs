@@ -52,3 +52,5 @@ pub enum SendError {
 pub(crate) fn check_len(len: usize, limit: usize) -> Result<(), SendError> {
     if len > limit { Err(SendError::TooLarge { len, limit }) } else { Ok(()) }
 }
+
+memberlist::transport::from_cause!(StartError::Randomness(rand::rngs::SysError));
