@@ -97,13 +97,14 @@ async fn broadcasts_are_delivered_once(setup: Setup) {
     let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
     // Each node receives several copies of each broadcast. A repeated delivery would have happened
     // by now.
-    let copies = (2 * (NODES - 1) * EACH) as u64;
-    for node in &nodes {
-        until_async("copies have arrived as well", || async {
-            node.stats().await.unwrap().broadcasts_repeated >= copies
-        })
-        .await;
-    }
+    until_async("copies have arrived as well", || async {
+        let mut copies = 0;
+        for node in &nodes {
+            copies += node.stats().await.unwrap().broadcasts_repeated;
+        }
+        copies >= (2 * NODES * (NODES - 1) * EACH) as u64
+    })
+    .await;
     for (node, inbox) in nodes.iter().zip(&inboxes) {
         for ((origin, text), times) in inbox.0.lock().unwrap().iter() {
             assert_eq!(*times, 1, "{text} arrived {times} times at {}", node.name());
