@@ -122,8 +122,8 @@ pub(crate) enum Promise {
     /// In the native format, a broadcast reaches all members that read their messages, while the
     /// members stay the same. The only faults may be cuts of up to five gossip intervals.
     BroadcastArrives,
-    /// In the native format, a member that has missed a broadcast in a cut or a pause gets it within
-    /// 5 s of the reunion.
+    /// In the native format, a member that has missed a broadcast in a cut or a pause gets it
+    /// within 5 s of the reunion.
     MissedBroadcastArrives,
     /// Without force or `give_up`, a member that has missed a key step gets the new key. That
     /// includes one that has left, and returns within the grace period of a schedule. With a join

@@ -32,8 +32,8 @@ const MAX_WANTS: usize = 16;
 const MAX_PULLS: usize = 4;
 /// Starts at `gossip_interval`. The limit is low, so that a healed link is used within seconds.
 const BACKOFF: Doubling = Doubling(3);
-/// After this many failures in a row, we leave a gap to the periodic exchanges. The peer's state may
-/// be too large to ever arrive.
+/// After this many failures in a row, we leave a gap to the periodic exchanges. The peer's state
+/// may be too large to ever arrive.
 const MAX_COVER_FAILURES: u32 = 3;
 
 /// A peer that was ahead of us.
@@ -315,7 +315,8 @@ impl Membership {
                 self.stats.broadcasts_pulled += 1;
                 // It won't travel in packets from here, so show it to others at once.
                 self.user.log.settle((run_key(origin, part.epoch), entry.sequence), now);
-                // On average, each member serves one copy. Paying for it limits all senders together.
+                // On average, each member serves one copy. Paying for it limits all senders
+                // together.
                 self.charge_rounds(entry.payload.len(), sent_at);
             }
         }

@@ -1,4 +1,4 @@
-//! Tells members how far this node has each origin's broadcasts, so that they notice what they lack.
+//! Tells members how far this node has each origin's broadcasts, so that they notice a gap.
 //!
 //! Pings and acks carry the newest *heads*: the number through which the sender has every broadcast
 //! of a run. Unlike digests, heads still compare while broadcasts keep coming. A member that was

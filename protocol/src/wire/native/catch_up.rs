@@ -138,6 +138,8 @@ impl<'a, T: Field<'a>> Field<'a> for Vec<T> {
 
     fn write(&self, out: &mut impl Sink) {
         (self.len() as u64).write(out);
-        self.iter().for_each(|item| item.write(out));
+        for item in self {
+            item.write(out);
+        }
     }
 }
