@@ -183,13 +183,9 @@ impl Membership {
 
     /// Takes the newest want that is still open.
     fn next_want(&mut self) -> Option<Want> {
-        loop {
-            let mut want = self.user.catch_up.wants.pop_front()?;
-            want.heads.retain(|head| self.user.lacks(head));
-            if !want.heads.is_empty() {
-                return Some(want);
-            }
-        }
+        let mut want = self.user.catch_up.wants.pop_front()?;
+        want.heads.retain(|head| self.user.lacks(head));
+        if want.heads.is_empty() { self.next_want() } else { Some(want) }
     }
 
     pub(crate) fn catch_up_answered(
@@ -210,6 +206,11 @@ impl Membership {
         };
         self.stats.broadcast_pulls_failed += u64::from(pulled.is_none());
         let has_progress = pulled.is_some_and(|pulled| self.take_pulled(&want.peer, pulled, now));
+
+        // If we missed broadcasts in an outage, the others may have missed ours.
+        if let Some(name) = want.peer.name.as_ref().filter(|_| has_progress && want.is_sample) {
+            self.show_heads(name, now);
+        }
 
         want.heads.retain(|head| self.user.lacks(head));
         let may_retry = self.is_live(&want.peer) && now < want.since + MAX_AGE;
