@@ -72,6 +72,7 @@ async fn serve(name: &str, at: SocketAddr, seed: SocketAddr) -> Result<Memberlis
         }
     });
     node.join(seed).await?;
+    node.wait_until_ready(Duration::from_secs(60)).await?;
     node.set_state("ready", "").await?;
     Ok(node)
 }

@@ -46,8 +46,8 @@ async fn start(name: &str, seed: Option<SocketAddr>) -> Result<Arc<Cache>, Failu
     let node = builder.start(NetTransport::bind_addr("127.0.0.1:0".parse()?)?).await?;
     if let Some(seed) = seed {
         node.join(seed).await?;
-        node.wait_until_settled(WAIT_LIMIT).await?;
     }
+    node.wait_until_ready(WAIT_LIMIT).await?;
     Ok(Cache::start(node, requests))
 }
 

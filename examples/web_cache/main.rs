@@ -5,7 +5,7 @@
 //! - **Consistent hashing**: each page belongs to one process. The others redirect to it. When a
 //!   member joins or goes, only its share of the pages moves.
 //! - **Invalidation**: a change of a page is broadcast, and the owner drops its copy.
-//! - **Metrics** for Prometheus are at `/metrics`.
+//! - **Metrics** for Prometheus are at `/metrics`, and the readiness probe is at `/readyz`.
 //! - **SIGTERM and Ctrl-C**: the process gives up its pages, serves the last redirects, and leaves
 //!   the cluster.
 //!
@@ -124,6 +124,11 @@ async fn write_page(
     Ok(StatusCode::NO_CONTENT)
 }
 
+async fn readyz(State(service): State<Arc<Service>>) -> Result<(), (StatusCode, String)> {
+    let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
+    service.node.readiness().await.map_err(unavailable)
+}
+
 /// Drops the pages that other processes have changed.
 async fn receive(service: Arc<Service>, mut messages: Messages) {
     while let Some(message) = messages.next().await {
@@ -143,6 +148,8 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
     config.encryption = flags.key_file.map(Encryption::from_join_key_file).transpose()?;
     let (builder, messages) = Builder::new(config).messages();
     let node = builder.bind(flags.bind).await?;
+    // Until it has joined, a process would own every page.
+    node.wait_until_ready(Duration::from_secs(120)).await?;
     node.set_state("http", http.to_string()).await?;
     println!("ready http={http} cluster={}", node.addr());
 
@@ -150,6 +157,7 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
     tokio::spawn(receive(Arc::clone(&service), messages));
     let routes = Router::new()
         .route("/pages/{page}", get(read_page).put(write_page))
+        .route("/readyz", get(readyz))
         .route("/metrics", get(async move || metrics.render()))
         .with_state(Arc::clone(&service));
 

@@ -1,5 +1,5 @@
 //! The routes of `--http`: the status page with its data ([`status`]), metrics for Prometheus
-//! ([`exporter`]), and the probes of an orchestrator ([`readiness`]).
+//! ([`exporter`]), and the probes of an orchestrator.
 //!
 //! There is no authentication, so requests cannot change anything, and only the metrics and probes
 //! are open to other hosts by default. Data from the network is not trusted:
@@ -12,7 +12,6 @@
 //! - The numbers of connections and viewers are limited. A slow viewer loses messages.
 
 pub(crate) mod exporter;
-mod readiness;
 mod server;
 mod status;
 
@@ -42,7 +41,6 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::exporter::{Exporter, Naming};
-use self::readiness::Readiness;
 use self::server::{Client, Limits, serve};
 use self::status::{BACKLOG, PageData, Snapshot};
 use crate::output::sanitize::clean;
@@ -61,6 +59,8 @@ const MAX_CONNECTIONS: usize = 128;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time for unfinished answers when the agent stops.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// How long the node's task may take to respond to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The content type of the Prometheus text format.
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -87,7 +87,6 @@ struct Site {
     changes: WeakSender<sse::Event>,
     /// One permit for each viewer.
     viewer_permits: Arc<Semaphore>,
-    readiness: Readiness,
     page: Bytes,
     /// The `Content-Security-Policy` of the page.
     policy: HeaderValue,
@@ -151,7 +150,6 @@ impl Site {
             exporter: Arc::clone(&exporter),
             changes: sender.downgrade(),
             viewer_permits: Arc::new(Semaphore::new(MAX_VIEWERS)),
-            readiness: Readiness::new(data.node.clone()),
             page,
             policy,
         });
@@ -213,19 +211,22 @@ async fn metrics(State(site): State<Arc<Site>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], site.exporter.render(&site.data.node))
 }
 
+/// Checks that the node's task runs. The network doesn't count, since a restart wouldn't fix it.
 async fn healthz(State(site): State<Arc<Site>>) -> (StatusCode, String) {
-    probe_answer(readiness::liveness(&site.data.node).await.map(drop))
+    probe(site.data.node.health()).await
 }
 
 async fn readyz(State(site): State<Arc<Site>>) -> (StatusCode, String) {
-    probe_answer(site.readiness.check(&site.data.node).await)
+    probe(site.data.node.readiness()).await
 }
 
-fn probe_answer(checked: Result<(), String>) -> (StatusCode, String) {
-    match checked {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, clean(&reason) + "\n"),
-    }
+async fn probe<T>(check: impl Future<Output = Result<T, impl ToString>>) -> (StatusCode, String) {
+    let reason = match timeout(PROBE_TIMEOUT, check).await {
+        Ok(Ok(_)) => return (StatusCode::OK, "ok\n".to_owned()),
+        Ok(Err(reason)) => reason.to_string(),
+        Err(_) => format!("the node did not respond within {} s", PROBE_TIMEOUT.as_secs()),
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, clean(&reason) + "\n")
 }
 
 /// Streams server-sent events: a `snapshot`, then each `change`, and `stats` every second. After

@@ -34,10 +34,6 @@ use crate::serf::{self, tags::TagsFile};
 /// gossip intervals. In the presets, an interval is at most 500 ms.
 pub(crate) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the other seeds can still reject this node after its first admission, before it is
-/// ready.
-const OTHER_SEEDS_GRACE: Duration = Duration::from_secs(2);
-
 /// The properties of the node that come from the flags.
 pub(crate) struct About {
     pub(crate) label: String,
@@ -128,20 +124,6 @@ impl Agent {
             self.pool.as_ref().map(|pool| serf::pool::report(pool.subscribe(), output.clone()));
         let of_members = report_events(self.node.subscribe(), self.name().to_owned(), output);
         tokio::join!(of_members, futures::future::OptionFuture::from(of_pool));
-    }
-}
-
-/// Waits until the first attempt to join the seeds has ended. A node that has members does not wait
-/// for silent seeds.
-pub(crate) async fn wait_for_first_join(node: Memberlist<AnyTransport>) -> Result<(), Closed> {
-    let admitted = async {
-        node.wait_for_members(2, Duration::MAX).await.map_err(|_| Closed)?;
-        tokio::time::sleep(OTHER_SEEDS_GRACE).await;
-        Ok(())
-    };
-    tokio::select! {
-        results = node.seed_results() => results.map(drop),
-        admitted = admitted => admitted,
     }
 }
 

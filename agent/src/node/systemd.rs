@@ -7,12 +7,13 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-use memberlist::{AnyTransport, Memberlist};
+use memberlist::{AnyTransport, Memberlist, NotReady};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
 /// How often the member count is checked. A watch would copy the member list on every change.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Reports that the agent is ready when it has members, or its first attempt to join has ended.
 ///
@@ -24,8 +25,12 @@ pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
         return;
     }
     tokio::spawn(async move {
-        if super::wait_for_first_join(node.clone()).await.is_err() {
-            return;
+        loop {
+            match node.readiness().await {
+                Err(NotReady::Joining) => sleep(JOIN_CHECK_INTERVAL).await,
+                Err(NotReady::Closed(_)) => return,
+                _ => break,
+            }
         }
         let mut reported = node.member_count();
         let ready = format!("READY=1\nSTATUS=live members: {reported}\n");

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use memberlist_protocol::{Event as MembershipEvent, Finding, Member, MemberState, NodeId};
 use memberlist_transport::lock;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::Notice;
 use super::join_failure::JoinFailure;
@@ -40,6 +41,7 @@ pub(super) struct HubState {
     pub(super) followers: Followers,
     health_score: u32,
     join_failure: JoinFailure,
+    first_peer_at: Option<Instant>,
     left_seeds: LeftSeeds,
     pub(super) closed: bool,
 }
@@ -74,6 +76,11 @@ impl Hub {
 
     pub(crate) fn health_score(&self) -> u32 {
         lock(&self.state).health_score
+    }
+
+    /// Returns when this node first had another member.
+    pub(crate) fn first_peer_at(&self) -> Option<Instant> {
+        lock(&self.state).first_peer_at
     }
 
     pub(crate) fn join_failure(&self) -> Option<Finding> {
@@ -126,6 +133,9 @@ impl Hub {
             if let Some(notice) = Notice::of(event) {
                 state.publish(&notice, &self.drops);
             }
+        }
+        if state.view.live() > 1 {
+            state.first_peer_at.get_or_insert_with(Instant::now);
         }
     }
 

@@ -170,7 +170,9 @@ impl Inner {
     /// Replaces the seeds, and restarts the tasks that use them.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);
-        let SeedTasks { current, results, attempts, tasks, rng, runtime } = &mut *running;
+        let SeedTasks { current, results, attempts, tried_at, tasks, rng, runtime, .. } =
+            &mut *running;
+        *tried_at = tried_at.filter(|_| *current == seeds);
         current.clone_from(&seeds);
         // Dropping the old set aborts its tasks.
         *tasks = JoinSet::new();

@@ -33,7 +33,7 @@ pub(super) fn invalid_seeds(seeds: &[String], default_port: u16) -> Option<Findi
 }
 
 /// Lists failed lookups and contacts, ignoring this node's own address and members that left.
-pub(super) fn unreachable_seeds(
+pub(crate) fn unreachable_seeds(
     results: &[SeedResult],
     own_addr: SocketAddr,
     left_seeds: &LeftSeeds,

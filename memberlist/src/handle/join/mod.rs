@@ -8,7 +8,7 @@
 
 mod bootstrap;
 mod checks;
-mod failure;
+pub(super) mod failure;
 mod progress;
 pub(crate) mod tasks;
 #[cfg(test)]

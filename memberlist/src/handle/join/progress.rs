@@ -59,7 +59,9 @@ impl Progress {
         if is_alone(node) {
             self.report_failure(node, seeds, &results);
         }
-        lock(&node.seed_tasks).results = Some(results);
+        let mut tasks = lock(&node.seed_tasks);
+        tasks.results = Some(results);
+        tasks.tried_at.get_or_insert_with(Instant::now);
         node.seed_results_changed.notify_waiters();
     }
 

@@ -4,6 +4,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::error::{Attempt, SeedResult};
 
@@ -13,6 +14,10 @@ pub(crate) struct SeedTasks {
     pub(crate) results: Option<Vec<SeedResult>>,
     /// The latest contact with each address, including those of running attempts.
     pub(crate) attempts: Vec<Attempt>,
+    /// When the first attempts on the current list of seeds finished.
+    pub(crate) tried_at: Option<Instant>,
+    /// Whether the last readiness check found more members than rejecting seeds.
+    pub(crate) has_joined: bool,
     pub(crate) tasks: JoinSet<()>,
     /// For jitter, so that nodes that start together don't retry together.
     pub(crate) rng: StdRng,
@@ -25,6 +30,8 @@ impl SeedTasks {
             current: Vec::new(),
             results: None,
             attempts: Vec::new(),
+            tried_at: None,
+            has_joined: false,
             tasks: JoinSet::new(),
             rng: StdRng::seed_from_u64(random),
             runtime: Handle::current(),

@@ -14,6 +14,7 @@ pub(crate) mod messages;
 mod placement;
 mod pressure;
 mod readers;
+mod readiness;
 mod receipts;
 mod recipes;
 mod reliable_messages;

@@ -36,7 +36,7 @@ async fn a_node_that_cannot_load_the_maps_says_so() {
     let node = site.start(3, site.builder(3)).await;
     node.join(addr(0)).await.unwrap();
     set_links(&site, 3, LinkConfig { streams_ok: false, ..LinkConfig::default() });
-    // The manual's start loop goes on after this error, as it must while maps are still loading.
+    // Callers may retry after this error, so it must be the one while maps are still loading.
     let waited = 5 * SECOND;
     assert_eq!(
         node.wait_until_settled(waited).await,

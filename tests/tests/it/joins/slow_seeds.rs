@@ -83,8 +83,8 @@ async fn a_silent_name_server_delays_neither_retries_nor_checks_of_an_address() 
         cluster.start_at(addr(number), Builder::new(config)).await
     };
     let node = start(0, &["silent.example".into(), addr(1).to_string(), addr(2).to_string()]).await;
-    memberlist_tests::until("both addresses have refused", || node.seed_attempts().len() == 2)
-        .await;
+    let refusals = || cluster.network().stats().streams_refused;
+    memberlist_tests::until("both addresses have refused", || refusals() >= 2).await;
 
     let by_retry = start(1, &[]).await;
     agree(&[&node, &by_retry]).await;
