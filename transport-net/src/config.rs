@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ipnet::IpNet;
 use memberlist_transport::canonical_addr;
+use memberlist_transport::ip::IpNet;
 
 use crate::BindError;
 
@@ -32,13 +32,17 @@ pub struct NetConfig {
 
     /// The address that other nodes use to reach this one. Port 0 means the bound port.
     ///
-    /// Set this if the node is behind NAT or a port mapping, or is on several networks.
+    /// Set this if the node is behind NAT or a port mapping.
     ///
     /// Defaults to `None`, which uses the first of `bind_addrs`. For a wildcard such as `0.0.0.0`,
     /// the transport picks a local address using
     /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr), and picks again when the
     /// machine's addresses change.
     pub advertise_addr: Option<SocketAddr>,
+
+    /// The network, such as `10.70.0.0/24`, in which to pick the address if `advertise_addr` is
+    /// `None`. Binding fails if the machine has no address there. Defaults to `None`: any network.
+    pub advertise_network: Option<IpNet>,
 
     /// The receive buffer size to request for each UDP socket, in bytes. Defaults to 2 MiB, as in
     /// Go memberlist.
@@ -122,6 +126,7 @@ impl NetConfig {
         Self {
             bind_addrs: vec![bind_addr],
             advertise_addr: None,
+            advertise_network: None,
             udp_recv_buffer_bytes: 2 << 20,
             udp_send_buffer_bytes: 2 << 20,
             max_packet_bytes: 1400,

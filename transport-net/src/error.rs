@@ -60,8 +60,7 @@ pub enum BindError {
         /// The error from the last attempt.
         last: Box<BindError>,
     },
-    /// Failed to list the network interfaces while choosing the address to advertise for a
-    /// wildcard.
-    #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
+    /// The network interfaces can't be listed, or none has an address in `advertise_network`.
+    #[error("could not choose an address to advertise: {0}")]
     Interfaces(io::Error),
 }

@@ -28,7 +28,7 @@ mod tcp;
 mod transport;
 mod udp;
 
-pub use ipnet::IpNet;
+pub use memberlist_transport::ip::IpNet;
 
 pub use config::NetConfig;
 pub use error::BindError;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use memberlist_transport::canonical_addr;
+use memberlist_transport::ip::IpNet;
 use memberlist_transport_tls::TlsConfig;
 
 use crate::error::BindError;
@@ -25,6 +26,10 @@ pub struct TcpConfig {
     /// [`ip::advertise_addr`](memberlist_transport::ip::advertise_addr), and picks again when the
     /// machine's addresses change.
     pub advertise_addr: Option<SocketAddr>,
+
+    /// The network, such as `10.70.0.0/24`, in which to pick the address if `advertise_addr` is
+    /// `None`. Binding fails if the machine has no address there. Defaults to `None`: any network.
+    pub advertise_network: Option<IpNet>,
 
     /// This node's certificate and trusted CAs. Defaults to `None`, which disables TLS.
     ///
@@ -104,6 +109,7 @@ impl TcpConfig {
         Self {
             bind_addr,
             advertise_addr: None,
+            advertise_network: None,
             tls: None,
             handshake_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(60),

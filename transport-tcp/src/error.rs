@@ -45,9 +45,8 @@ pub enum BindError {
         /// The underlying I/O error.
         r#source: io::Error,
     },
-    /// Failed to list the network interfaces while choosing the address to advertise for a
-    /// wildcard.
-    #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
+    /// The network interfaces can't be listed, or none has an address in `advertise_network`.
+    #[error("could not choose an address to advertise: {0}")]
     Interfaces(io::Error),
     /// A `StreamTransport`'s advertised address is a wildcard or multicast address, or has port 0.
     #[error(

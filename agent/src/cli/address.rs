@@ -6,19 +6,10 @@ use memberlist::address::parse_socket_addr;
 
 pub(crate) const DEFAULT_PORT: u16 = 7946;
 
-fn with_default(text: &str, port: u16) -> Result<SocketAddr, String> {
+pub(crate) fn parse_bind(text: &str) -> Result<SocketAddr, String> {
     let expected =
         "expected an IP address and an optional port, such as 10.0.0.1 or [fd00::1]:7946";
-    parse_socket_addr(text, Some(port)).ok_or_else(|| expected.to_owned())
-}
-
-pub(crate) fn parse_bind(text: &str) -> Result<SocketAddr, String> {
-    with_default(text, DEFAULT_PORT)
-}
-
-/// A missing port is 0, meaning the bound port.
-pub(crate) fn parse_advertise(text: &str) -> Result<SocketAddr, String> {
-    with_default(text, 0)
+    parse_socket_addr(text, Some(DEFAULT_PORT)).ok_or_else(|| expected.to_owned())
 }
 
 pub(crate) fn parse_with_port(text: &str) -> Result<SocketAddr, String> {

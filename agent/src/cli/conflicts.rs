@@ -1,9 +1,10 @@
 //! Finds the entries of the table `agent` that override another value in the same file.
 
 use memberlist::SettingsFile;
+use memberlist::any_transport::Advertise;
 use serde_json::Value;
 
-use super::address::{parse_advertise, parse_bind};
+use super::address::parse_bind;
 
 /// Returns a warning for each such entry. No warning repeats a value, which may be a key.
 pub(super) fn find(file: &Value) -> Vec<String> {
@@ -32,6 +33,7 @@ pub(super) fn find(file: &Value) -> Vec<String> {
 /// Returns all settings that an entry overrides.
 fn settings_of(flag: &str) -> impl Iterator<Item = &'static str> {
     let further: &[&'static str] = match flag {
+        "advertise" => &["transport.advertise_network"],
         "bind" => &["transport.bind_addrs"],
         "join_key_file" => &["encryption.join_keys"],
         "tls_dir" => &["transport.tls.ca", "transport.tls.cert", "transport.tls.key"],
@@ -70,7 +72,7 @@ fn normal_form(flag: &str, value: &Value) -> String {
 fn respelled(flag: &str, text: &str) -> Option<String> {
     match flag {
         "bind" => Some(parse_bind(text).ok()?.to_string()),
-        "advertise" => Some(parse_advertise(text).ok()?.to_string()),
+        "advertise" => Some(format!("{:?}", text.parse::<Advertise>().ok()?)),
         "grace_period" | "rotate_every" => {
             Some(format!("{:?}", humantime::parse_duration(text).ok()?))
         }

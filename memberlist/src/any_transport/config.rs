@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use memberlist_transport::ip::IpNet;
+
 use super::{BindError, TransportTuning};
+use crate::seeds::address::parse_socket_addr;
 
 /// One of the library's transports. Its name is also the name of its cargo feature.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
@@ -83,8 +86,12 @@ pub struct TransportConfig {
     /// The address at which other nodes reach this node. Default `None`: [an address of this
     /// machine](crate::guide::transports#the-default-advertise-address).
     ///
-    /// In a configuration file, an address without a port uses the bound port.
+    /// In a configuration file, an address without a port uses the bound port, and a network
+    /// sets `advertise_network`.
     pub advertise_addr: Option<SocketAddr>,
+    /// The network, such as `10.70.0.0/24`, in which to pick the address if `advertise_addr` is
+    /// `None`. Binding fails if the machine has no address there. Default `None`: any network.
+    pub advertise_network: Option<IpNet>,
     /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other
     /// transports always support it.
     pub shows_crashes: bool,
@@ -102,6 +109,7 @@ impl TransportConfig {
             kind,
             bind_addr,
             advertise_addr: None,
+            advertise_network: None,
             shows_crashes: false,
             tls: None,
             tuning: TransportTuning::default(),
@@ -112,6 +120,34 @@ impl TransportConfig {
 impl Default for TransportConfig {
     fn default() -> Self {
         Self::new(TransportKind::default(), ([0, 0, 0, 0], 7946).into())
+    }
+}
+
+/// The value of `advertise_addr` in a configuration file, or of the agent's `--advertise`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum Advertise {
+    /// Port 0 means the bound port.
+    Addr(SocketAddr),
+    Network(IpNet),
+}
+
+impl Advertise {
+    pub fn apply(self, config: &mut TransportConfig) {
+        (config.advertise_addr, config.advertise_network) = match self {
+            Self::Addr(addr) => (Some(addr), None),
+            Self::Network(network) => (None, Some(network)),
+        };
+    }
+}
+
+impl FromStr for Advertise {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let addr = parse_socket_addr(text, Some(0)).map(Self::Addr);
+        addr.or_else(|| text.trim().parse().ok().map(Self::Network))
+            .ok_or("expected an IP address and an optional port, or a network such as 10.70.0.0/24")
     }
 }
 

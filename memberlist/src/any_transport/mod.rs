@@ -16,7 +16,7 @@ use memberlist_transport::{Destination, IdleStream, OpenError, RecvError, Source
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use self::bind::BindError;
-pub use self::config::{TlsPaths, TransportConfig, TransportKind};
+pub use self::config::{Advertise, TlsPaths, TransportConfig, TransportKind};
 #[cfg(feature = "serde")]
 pub(crate) use self::tuning::TransportTable;
 pub use self::tuning::TransportTuning;

@@ -44,7 +44,8 @@ macro_rules! tuning {
             pub(super) kind: TransportKind,
             #[serde(deserialize_with = "memberlist_protocol::config_serde::given")]
             pub(super) bind_addr: Option<super::file::BindAddr>,
-            pub(super) advertise_addr: Option<super::file::AdvertiseAddr>,
+            pub(super) advertise_addr: Option<super::Advertise>,
+            pub(super) advertise_network: Option<memberlist_transport::ip::IpNet>,
             pub(super) shows_crashes: bool,
             pub(super) tls: Option<memberlist_protocol::config_serde::Table<super::TlsPaths>>,
             $(
@@ -174,7 +175,8 @@ mod tests {
     fn plain_fields(config: &impl Debug) -> Vec<(String, String)> {
         let text = format!("{config:#?}").replace("\n        ", "");
         let lines = text.lines().filter_map(|line| line.strip_prefix("    ")?.split_once(": "));
-        let own = ["bind_addr", "advertise_addr", "shows_crashes", "tls", "memory"];
+        let own =
+            ["bind_addr", "advertise_addr", "advertise_network", "shows_crashes", "tls", "memory"];
         let plain = lines.filter(|(name, _)| !own.contains(name));
         plain.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }

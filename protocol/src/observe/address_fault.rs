@@ -74,6 +74,9 @@ pub enum AddressFault {
     },
 }
 
+pub(crate) const SEVERAL_NETWORKS: &str = "On a host with several networks, set `advertise_network` (--advertise) to the members' \
+     network, such as 10.70.0.0/24";
+
 impl fmt::Display for AddressFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -81,7 +84,7 @@ impl fmt::Display for AddressFault {
                 f,
                 "{} advertises {addr}, which is the address of this node: set its advertise \
                  address to one of its own. Container bridges often have the same address on \
-                 every host",
+                 every host. {SEVERAL_NETWORKS}",
                 Shown(peer.as_str())
             ),
             Self::Loopback { peer, addr } => write!(
@@ -92,8 +95,8 @@ impl fmt::Display for AddressFault {
             ),
             Self::Lost { addr } => write!(
                 f,
-                "this machine no longer has the address {addr}, which this node is bound to: restart the node on a \
-                 wildcard address such as 0.0.0.0, which follows such changes"
+                "this machine no longer has the address {addr}, and this node has no other to advertise: restore \
+                 it, or bind a wildcard address such as 0.0.0.0, which follows such changes within `advertise_network`"
             ),
             Self::OwnLoopback { addr, member } => write!(
                 f,
@@ -115,7 +118,8 @@ impl fmt::Display for AddressFault {
             Self::Translated { addr, from } => write!(
                 f,
                 "a member doesn't respond at its advertised address {addr}, and its packets come from {from}: it may \
-                 be behind NAT or a VPN. Set its advertise address to one that the other members can reach"
+                 be behind NAT or a VPN. Set its advertise address to one that the other members can reach. \
+                 {SEVERAL_NETWORKS}"
             ),
             Self::Shared { addr, members: [one, other] } => write!(
                 f,

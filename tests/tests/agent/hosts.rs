@@ -4,12 +4,12 @@
 //! The hosts are network namespaces, which need root.
 
 use std::io::Write;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::BOUND;
-use memberlist_tests::program::{Agent, TempDir};
+use memberlist_tests::program::{Agent, KEY, TempDir, program};
 use serde_json::Value;
 
 use crate::namespaces::Namespaces;
@@ -299,4 +299,53 @@ fn a_tentative_ipv6_address_is_advertised_unless_an_equal_one_is_ready() {
         let mut agent = hosts.start(1, "a", &["--bind", "[::]:7946"]);
         lists(&mut agent, "a", expected);
     }
+}
+
+#[test]
+#[ignore = "needs root, to make network namespaces"]
+fn hosts_with_two_networks_advertise_their_address_in_the_given_one() {
+    let dir = TempDir::new("two-networks");
+    let file = dir.file("b.toml");
+    std::fs::write(&file, "transport.advertise_addr = '10.99.0.0/24'").unwrap();
+    for transport in ["net", "tcp", "quic"] {
+        let hosts = Namespaces::new(2);
+        hosts.link((0, "v0"), (1, "v0"));
+        for host in [0, 1] {
+            hosts.ip(host, &["link", "set", "v0", "up"]);
+            // The first address is the default choice, and both hosts have it.
+            hosts.ip(host, &["addr", "add", "172.18.0.3/16", "dev", "v0"]);
+            hosts.ip(host, &["addr", "add", &format!("10.99.0.{}/24", host + 1), "dev", "v0"]);
+        }
+        let start = |host, name, more: &[&str]| {
+            let flags = ["--bind", ANY, "--transport", transport, "--key", KEY];
+            hosts.start(host, name, &[&flags, more].concat())
+        };
+        let mut a = start(0, "a", &["--advertise", "10.99.0.0/24"]);
+        let mut b = start(1, "b", &["--config", &file, "--join", "10.99.0.1"]);
+        lists(&mut a, "b", "10.99.0.2:7946");
+        lists(&mut b, "a", "10.99.0.1:7946");
+
+        hosts.ip(1, &["addr", "del", "10.99.0.2/24", "dev", "v0"]);
+        until_answer_contains(&mut b, "health", "no longer has the address 10.99.0.2:7946");
+        hosts.ip(1, &["addr", "add", "10.99.0.3/24", "dev", "v0"]);
+        lists(&mut a, "b", "10.99.0.3:7946");
+    }
+}
+
+#[test]
+fn a_network_is_printed_as_given_and_fails_the_start_of_a_host_outside_it() {
+    let run = |more: &[&str]| {
+        let flags = ["--name=a", "--bind=0.0.0.0:0", "--insecure", "--advertise=203.0.113.0/24"];
+        Command::new(program()).args(flags).args(more).output().unwrap()
+    };
+    let printed = String::from_utf8(run(&["--print-config"]).stdout).unwrap();
+    assert!(printed.contains("advertise = \"203.0.113.0/24\""), "{printed}");
+
+    let started = run(&[]);
+    let error = String::from_utf8(started.stderr).unwrap();
+    assert!(!started.status.success());
+    assert!(
+        error.contains("no address in 203.0.113.0/24") && error.contains("127.0.0.1"),
+        "{error}"
+    );
 }

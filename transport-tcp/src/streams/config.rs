@@ -77,6 +77,7 @@ macro_rules! stream_config {
                 TcpConfig {
                     bind_addr: self.advertise_addr,
                     advertise_addr: None,
+                    advertise_network: None,
                     tls: None,
                     $($limit: self.$limit,)*
                 }

@@ -4,8 +4,8 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use super::Local;
 use super::interfaces::{Interface, interfaces};
+use super::{IpNet, Local};
 
 /// Returns the address to advertise for a transport whose first socket is `bound`.
 ///
@@ -30,10 +30,8 @@ use super::interfaces::{Interface, interfaces};
 /// # Errors
 /// Fails if the network interfaces can't be listed.
 pub fn advertise_addr(wanted: Option<SocketAddr>, bound: Local) -> io::Result<SocketAddr> {
-    match fixed_addr(wanted, bound) {
-        Some(addr) => Ok(addr),
-        None => Ok(SocketAddr::new(choose_now(bound, Past::default())?.ip, bound.addr.port())),
-    }
+    let chosen = || Ok((choose_now(bound, None, Past::default())?.ip, bound.addr.port()).into());
+    fixed_addr(wanted, bound).map_or_else(chosen, Ok)
 }
 
 /// Returns the address to advertise, or `None` if one must be picked from the interfaces.
@@ -87,9 +85,25 @@ pub(super) struct Past {
 
 /// Picks one of the machine's addresses, as described in
 /// [`AdvertisedAddr::renew`](super::AdvertisedAddr::renew).
-pub(super) fn choose_now(bound: Local, past: Past) -> io::Result<Choice> {
+pub(super) fn choose_now(bound: Local, network: Option<IpNet>, past: Past) -> io::Result<Choice> {
     let routes = [default_route_v4(), default_route_v6()].map(|route| route.ok());
-    Ok(choose(bound, &interfaces()?, &routes, past))
+    let all = interfaces()?;
+    let Some(network) = network else { return Ok(choose(bound, &all, &routes, past)) };
+
+    // The user has chosen this network, so it leads to the members even on a container bridge.
+    let inside = all.iter().filter(|it| network.contains(&it.ip));
+    let inside = Vec::from_iter(inside.map(|it| Interface { is_virtual: false, ..it.clone() }));
+    let choice = choose(bound, &inside, &routes, past);
+    if choice.interface.is_some() {
+        return Ok(choice);
+    }
+    let listed = Vec::from_iter(all.iter().map(|it| it.ip.to_string())).join(", ");
+    Err(not_in_network(network, bound, &format!("this host has {listed}")))
+}
+
+pub(super) fn not_in_network(network: IpNet, bound: Local, advice: &str) -> io::Error {
+    let message = format!("a node bound to {} has no address in {network}; {advice}", bound.addr);
+    io::Error::new(io::ErrorKind::AddrNotAvailable, message)
 }
 
 /// Picks the best of `interfaces` for a wildcard bind. `routes` holds each default route's source

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::Local;
-use super::advertise::{Choice, Past, Reach, choose_now, fixed_addr};
+use super::advertise::{Choice, Past, Reach, choose_now, fixed_addr, not_in_network};
 use super::interfaces::interfaces;
 use super::watch::InterfaceWatch;
+use super::{IpNet, Local};
 
 /// After we return to a former address, how long members get to reach it before we may switch back.
 const RETURN_GRACE: Duration = Duration::from_secs(20);
@@ -35,6 +35,7 @@ const RETURN_GRACE: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct AdvertisedAddr {
     bound: Local,
+    network: Option<IpNet>,
     /// Whether the address was configured explicitly, for example because the node is behind NAT.
     is_given: bool,
     state: RwLock<State>,
@@ -59,10 +60,25 @@ impl AdvertisedAddr {
     /// # Errors
     /// Fails if the network interfaces can't be listed.
     pub fn new(wanted: Option<SocketAddr>, bound: Local) -> io::Result<Self> {
-        let addr = match fixed_addr(wanted, bound) {
-            Some(addr) => addr,
-            None => {
-                let choice = choose_now(bound, Past::default())?;
+        Self::in_network(wanted, None, bound)
+    }
+
+    /// Like [`new`](Self::new), but chooses only addresses in `network`, unless `wanted` is given.
+    ///
+    /// # Errors
+    /// Also fails if the socket has no address in that network.
+    pub fn in_network(
+        wanted: Option<SocketAddr>,
+        network: Option<IpNet>,
+        bound: Local,
+    ) -> io::Result<Self> {
+        let addr = match (fixed_addr(wanted, bound), network) {
+            (Some(addr), Some(network)) if wanted.is_none() && !network.contains(&addr.ip()) => {
+                return Err(not_in_network(network, bound, "bind a wildcard such as 0.0.0.0"));
+            }
+            (Some(addr), _) => addr,
+            (None, _) => {
+                let choice = choose_now(bound, network, Past::default())?;
                 let addr = SocketAddr::new(choice.ip, bound.addr.port());
                 log(&choice, addr, None);
                 addr
@@ -78,7 +94,7 @@ impl AdvertisedAddr {
             is_reached: None,
             returned_at: None,
         });
-        Ok(Self { bound, is_given: wanted.is_some(), state, watch })
+        Ok(Self { bound, network, is_given: wanted.is_some(), state, watch })
     }
 
     /// Returns the current address.
@@ -122,7 +138,8 @@ impl AdvertisedAddr {
     ///   the current one.
     ///
     /// # Errors
-    /// Fails if the machine has lost the bound address, or its interfaces can't be listed.
+    /// Fails if the machine has lost the bound address or has none in the chosen network, or if its
+    /// interfaces can't be listed.
     pub fn renew(&self) -> io::Result<SocketAddr> {
         let State { addr: current, former, is_reached, returned_at, .. } = self.read();
         // After a return, give members time to reach us, or we would switch straight back.
@@ -139,8 +156,8 @@ impl AdvertisedAddr {
             return self.check_bound();
         }
 
-        let choice =
-            choose_now(self.bound, Past { current: Some(current.ip()), former, is_reached })?;
+        let past = Past { current: Some(current.ip()), former, is_reached };
+        let choice = choose_now(self.bound, self.network, past)?;
         let addr = SocketAddr::new(choice.ip, self.bound.addr.port());
         if addr != current {
             let returned_at = (former == Some(choice.ip)).then(Instant::now);
@@ -218,6 +235,25 @@ mod tests {
         for (wanted, bound) in [(Some("203.0.113.9:1"), "0.0.0.0:7946"), (None, "127.0.0.5:7946")] {
             let advertised = advertised(wanted, bound);
             assert_eq!(advertised.renew().unwrap(), advertised.get());
+        }
+    }
+
+    #[test]
+    fn a_network_limits_the_choice() {
+        let choose = |network: &str, bound: &str| {
+            let bound = Local { addr: bound.parse().unwrap(), dual_stack: false };
+            let advertised = AdvertisedAddr::in_network(None, network.parse().ok(), bound);
+            advertised.and_then(|it| it.renew()).map_or_else(|e| e.to_string(), |it| it.to_string())
+        };
+        assert_eq!(choose("127.0.0.0/8", "0.0.0.0:7"), "127.0.0.1:7");
+        assert_eq!(choose("127.0.0.0/8", "127.0.0.5:7"), "127.0.0.5:7");
+        for (network, bound, advice) in [
+            ("203.0.113.0/24", "0.0.0.0:7", "127.0.0.1"),
+            ("::1/128", "0.0.0.0:7", "this host has"),
+            ("203.0.113.0/24", "127.0.0.1:7", "bind a wildcard"),
+        ] {
+            let error = choose(network, bound);
+            assert!(error.contains(network) && error.contains(advice), "{error}");
         }
     }
 

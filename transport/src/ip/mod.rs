@@ -12,6 +12,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 pub use advertise::advertise_addr;
 pub use advertised::AdvertisedAddr;
+pub use ipnet::IpNet;
 
 /// Whether TCP on this operating system [shows crashes](crate::Transport::shows_crashes).
 ///
