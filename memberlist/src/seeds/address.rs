@@ -184,6 +184,12 @@ pub fn has_port(place: &str) -> bool {
     place.bytes().filter(|&byte| byte == b':').count() == 1
 }
 
+/// Returns whether `addr` is what the host's own name resolves to on Debian and Ubuntu, for a node
+/// that advertises `own`. Silence there isn't a missing host, but another node may still respond.
+pub(crate) fn is_own_alias(addr: SocketAddr, own: SocketAddr) -> bool {
+    addr == ([127, 0, 1, 1], own.port()).into() && !own.ip().is_loopback()
+}
+
 /// Appends `default_port` unless the string already has a port.
 #[doc(hidden)]
 pub fn ensure_port(place: &str, default_port: u16) -> String {

@@ -20,6 +20,7 @@ use crate::exchange::shared::Shared;
 use crate::handle::Inner;
 use crate::keys::Seeds;
 use crate::log::macros::debug;
+use crate::seeds::address::is_own_alias;
 use crate::seeds::resolve::Resolver;
 
 /// Checks the seeds until the node ends. A seed whose lookup is slow gets a later check of its own.
@@ -123,6 +124,7 @@ impl Seeds for Inner {
                     None => unresolved.push(seed.clone()),
                 }
             }
+            peers.retain(|peer| !is_own_alias(peer.addr, self.transport.advertise_addr()));
             (peers, unresolved)
         })
     }

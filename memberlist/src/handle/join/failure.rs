@@ -6,7 +6,7 @@ use memberlist_protocol::{ExchangeError, Finding, Rejection};
 
 use crate::error::{Attempt, SeedResult};
 use crate::events::left_seeds::LeftSeeds;
-use crate::seeds::address::JoinAddress;
+use crate::seeds::address::{JoinAddress, is_own_alias};
 use crate::seeds::mistakes::mistake_in;
 
 /// How many seeds or addresses a finding lists.
@@ -47,7 +47,7 @@ pub(crate) fn unreachable_seeds(
             let has_other_version = addr.is_ipv4() != own_addr.is_ipv4();
             let is_alias = has_other_version && (seed.is_own() || has_leave);
             let has_left = known.contains(&(addr, true));
-            addr == own_addr || has_left || is_alias
+            addr == own_addr || is_own_alias(addr, own_addr) || has_left || is_alias
         };
 
         // A container's name stops resolving when it exits, so that's expected after a leave.

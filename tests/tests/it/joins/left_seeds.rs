@@ -25,6 +25,25 @@ async fn stop_and_wait(node: TestNode) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn debians_alias_of_the_own_name_is_no_failure_but_is_still_joined() {
+    for (seed, is_own) in
+        [("127.0.1.1:7946", true), ("127.0.1.1:7", false), ("127.0.0.1:7946", false)]
+    {
+        let cluster = Cluster::in_memory(1);
+        let seed = seed.parse().unwrap();
+        let node = start_with_seeds(&cluster, &[seed]).await;
+        assert_eq!(node.wait_until_ready(Duration::from_secs(1)).await.is_ok(), is_own, "{seed}");
+        sleep(Duration::from_secs(70)).await;
+        assert_eq!(node.health().await.unwrap().is_healthy(), is_own, "{seed}");
+
+        // A proxy there leads to another node.
+        let other = cluster.start_at(addr(1), builder(1)).await;
+        start_balancer(&cluster, seed);
+        agree(&[&node, &other]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn seeds_that_have_left_are_no_failure() {
     let cluster = Cluster::in_memory(1);
@@ -63,8 +82,8 @@ async fn silent_and_failed_seeds_are_reported_beside_one_that_has_left() {
 /// The address of a seed that forwards its streams to node 1.
 const BALANCER: usize = 100;
 
-fn start_balancer(cluster: &Cluster) {
-    let host = cluster.network().bind(addr(BALANCER)).unwrap();
+fn start_balancer(cluster: &Cluster, at: SocketAddr) {
+    let host = cluster.network().bind(at).unwrap();
     tokio::spawn(async move {
         while let Ok((mut front, _)) = host.accept_stream().await {
             if let Ok(mut back) = host.open_stream(&addr(1).into(), MAX_WAIT).await {
@@ -76,7 +95,7 @@ fn start_balancer(cluster: &Cluster) {
 
 /// Returns a node and one further member, after the member behind the node's seed has left.
 async fn after_leave_behind_balancer(cluster: &Cluster) -> [TestNode; 2] {
-    start_balancer(cluster);
+    start_balancer(cluster, addr(BALANCER));
     let backend = cluster.start_at(addr(1), builder(1)).await;
     let node = start_with_seeds(cluster, &[addr(BALANCER)]).await;
     agree(&[&node, &backend]).await;

@@ -74,6 +74,14 @@ async fn a_seed_that_has_left_keeps_no_key_after_a_restart_of_all_members() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn debians_alias_of_the_own_name_keeps_no_key() {
+    let with_alias = |config: &mut Config| config.seeds.push("127.0.1.1".into());
+    let cluster = Cluster::in_memory(1).with_keyring_files(with_alias).with_members(3).await;
+    let (new, _) = cluster.keys(0).rotate().await.unwrap();
+    assert!(cluster.all_hold(&[new]), "{:?}", cluster.held(0));
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_seed_that_never_ran_keeps_two_keys_until_it_is_given_up() {
     let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled);
