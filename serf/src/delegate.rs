@@ -16,6 +16,7 @@ use memberlist::transport::lock;
 use memberlist::{Delegate, UserMessage};
 use tokio::sync::{Notify, broadcast};
 
+use crate::config::Config;
 use crate::event::Event;
 use crate::pool::state::Sender;
 use crate::pool::{Action, Pool};
@@ -32,6 +33,8 @@ pub(crate) struct Shared {
     /// `None` once the member has stopped.
     events: Mutex<Option<broadcast::Sender<Event>>>,
     retransmit_mult: u32,
+    /// The longest message that is sure to fit a gossip packet.
+    packet_bytes: usize,
 }
 
 /// Uses tokio's clock, so that tests can pause it.
@@ -40,10 +43,12 @@ pub(crate) fn now() -> Instant {
 }
 
 impl Shared {
-    pub(crate) fn new(pool: Pool, retransmit_mult: u32) -> Self {
+    pub(crate) fn new(pool: Pool, config: &Config) -> Self {
+        let retransmit_mult = config.memberlist.protocol.retransmit_mult;
+        let packet_bytes = config.packet_bytes();
         let events = Mutex::new(Some(broadcast::channel(WAITING_EVENTS).0));
         let (work, sent) = (Notify::new(), Notify::new());
-        Self { pool: Mutex::new(pool), work, sent, events, retransmit_mult }
+        Self { pool: Mutex::new(pool), work, sent, events, retransmit_mult, packet_bytes }
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
@@ -123,7 +128,10 @@ impl Delegate for Hooks {
     }
 
     fn local_state(&self, _: bool) -> Bytes {
-        self.0.lock().local_state()
+        let mut pool = self.0.lock();
+        pool.note_push_pull(self.0.packet_bytes);
+        self.0.sent.notify_waiters();
+        pool.local_state()
     }
 
     fn merge_remote_state(&self, state: Bytes, join: bool) {

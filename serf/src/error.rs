@@ -41,6 +41,9 @@ pub enum SendError {
         /// The limit in bytes.
         limit: usize,
     },
+    /// Another event would make members ignore one that is still being sent. Retry shortly.
+    #[error("too many events are waiting to be sent; retry in a second")]
+    Busy,
     /// The deadline of the query has passed.
     #[error("the query deadline has passed")]
     TooLate,

@@ -48,6 +48,8 @@ mod start;
 
 mod handle;
 
+mod leave;
+
 mod clock;
 mod config;
 mod coordinate;

@@ -84,7 +84,7 @@ impl<T: Transport> Serf<T> {
         pool.old_events.at_first_join = config.ignore_old_events;
         pool.old_events.is_catching_up = is_continued;
         settings.seeds.extend(others);
-        let shared = Arc::new(Shared::new(pool, settings.protocol.retransmit_mult));
+        let shared = Arc::new(Shared::new(pool, &config));
         let subscriptions = [(); N].map(|()| Subscription::to(&shared));
         let hooks = Hooks(Arc::clone(&shared));
         let node = Builder::new(settings).delegate(hooks).start(transport).await?;

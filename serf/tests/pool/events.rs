@@ -1,9 +1,11 @@
 //! User events.
 
+use memberlist::LeaveError;
+use memberlist_serf::wire::{Message, UserEvent};
 use memberlist_serf::{Event, SendError, Status};
 use tokio::time::sleep;
 
-use crate::net::{Events, GOSSIP_TIME, Net, addr, config, run_push_pulls, wait_for};
+use crate::net::{BOUND, Events, GOSSIP_TIME, Net, Node, addr, config, run_push_pulls, wait_for};
 
 /// Serf: `TestSerf_eventsUser`.
 #[tokio::test(start_paused = true)]
@@ -90,9 +92,16 @@ async fn events_that_a_burst_displaces_are_counted() {
     let net = Net::new();
     let [first, second] = net.pool().await;
     let mut events = Events::of(&second);
-    for number in 0..2000 {
-        first.send_event(&number.to_string(), "").unwrap();
+    // Unlike ours, a Serf agent accepts any burst.
+    let agent = net.puppet(9, ()).await;
+    sleep(GOSSIP_TIME).await;
+    net.0.partition(&[addr(2)], &[addr(1), addr(9)]);
+    for time in 1..=2000 {
+        let event = UserEvent { time, name: time.to_string(), ..UserEvent::default() };
+        agent.0.send_to(addr(1), Message::UserEvent(event).encode()).await.unwrap();
     }
+    sleep(GOSSIP_TIME / 30).await;
+    net.0.heal();
     let late = net.join(3, config(3), 1).await;
     run_push_pulls(&[&first, &second, &late]).await;
 
@@ -119,4 +128,88 @@ async fn a_young_pool_that_joins_an_old_one_has_missed_nothing() {
     old.send_event("new", "").unwrap();
     run_push_pulls(&[&old, &second, &young[0], &young[1]]).await;
     assert_eq!(young.map(|node| node.drops().missed_events), [0, 0]);
+}
+
+async fn a_burst_reaches<const N: usize>() {
+    let all = Net::new().pool::<N>().await;
+    let subscriptions = all.each_ref().map(Events::of);
+    let mut refusals = 0;
+    for number in 0..1500 {
+        while let Err(error) = all[1].send_event(&number.to_string(), vec![7; 100]) {
+            assert!(matches!(error, SendError::Busy), "{error}");
+            refusals += 1;
+            sleep(GOSSIP_TIME / 3).await;
+        }
+    }
+    assert!(refusals > 0);
+    sleep(BOUND).await;
+    for mut events in subscriptions {
+        assert_eq!(events.names().await.len(), 1500, "{N} members");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_accepted_event_of_a_burst_arrives() {
+    a_burst_reaches::<2>().await;
+    a_burst_reaches::<3>().await;
+    a_burst_reaches::<12>().await;
+}
+
+fn send_events(node: &Node, count: usize, len: usize) {
+    for number in 0..count {
+        node.send_event(&number.to_string(), vec![7; len]).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_waits_for_the_last_events_or_fails() {
+    for (count, fits) in [(20, true), (400, false)] {
+        let [first, second] = Net::new().pool().await;
+        let mut events = Events::of(&first);
+        send_events(&second, count, 400);
+        let left = second.leave(GOSSIP_TIME * 3).await;
+        assert_eq!(left.is_ok(), fits, "{left:?}");
+        if !fits {
+            assert!(matches!(left, Err(LeaveError::BroadcastsUnsent { .. })), "{left:?}");
+            second.leave(BOUND).await.unwrap();
+        }
+        second.shutdown().await;
+        sleep(GOSSIP_TIME).await;
+        assert_eq!(events.names().await.len(), count);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_program_sends_its_event_or_fails_to_leave() {
+    let net = Net::new();
+    let [first] = net.pool().await;
+    let mut events = Events::of(&first);
+    for (host, seeds, is_ok) in
+        [(2, &[1][..], true), (3, &[9], false), (4, &[4], true), (5, &[], true)]
+    {
+        let mut config = config(host);
+        config.memberlist.seeds = seeds.iter().map(|seed| addr(*seed).to_string()).collect();
+        let node = net.start(host, config).await;
+        node.send_event(&format!("from {host}"), "").unwrap();
+        assert_eq!(node.leave(BOUND).await.is_ok(), is_ok, "{host}");
+        node.shutdown().await;
+    }
+    assert_eq!(events.names().await, ["from 2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_lone_members_backlog_nor_an_oversized_event_blocks_later_events() {
+    let net = Net::new();
+    let [first] = net.pool_with(|config| config.max_event_bytes = 9000).await;
+    send_events(&first, 3000, 0);
+    let second = net.join(2, config(2), 1).await;
+    send_events(&first, 200, 0);
+
+    send_events(&first, 1, 8000);
+    run_push_pulls(&[&first, &second]).await;
+    for _ in 0..2 {
+        send_events(&first, 400, 0);
+        sleep(BOUND).await;
+    }
+    first.leave(BOUND).await.unwrap();
 }

@@ -1,0 +1,82 @@
+//! Leaving the pool, and removing other members from it.
+
+use std::time::Duration;
+
+use memberlist::{LeaveError, SeedResult, Transport};
+use tokio::time::{Instant, timeout};
+use tracing::debug;
+
+use crate::delegate::now;
+use crate::handle::Serf;
+use crate::member::Status;
+use crate::pool::Pool;
+
+impl<T: Transport> Serf<T> {
+    /// Leaves the pool gracefully, so that others list this member as left.
+    ///
+    /// The first half of `time` is for this member's last events.
+    ///
+    /// # Errors
+    /// Fails if the leave couldn't be announced in time. [`LeaveError::BroadcastsUnsent`] counts
+    /// the events that reached no member. The member has left anyway, and keeps sending them until
+    /// it's shut down, so you can call this again.
+    pub async fn leave(&self, time: Duration) -> Result<(), LeaveError> {
+        let (node, shared) = (&self.inner.node, &self.inner.shared);
+        let began = Instant::now();
+        let mut may_have_pool = false;
+        if !self.has_peers() && shared.with(|pool| pool.unsent_events()) > 0 {
+            // The first join may still find receivers.
+            may_have_pool = match timeout(time / 2, node.seed_results()).await {
+                Ok(results) => !results?.iter().all(SeedResult::is_own),
+                Err(_) => true,
+            };
+        }
+
+        let number = shared.with(|pool| pool.leave(now()));
+        let is_sending = |pool: &Pool| pool.is_queued(number) || pool.is_gossiping_own_events();
+        self.wait_while(is_sending, (time / 2).saturating_sub(began.elapsed())).await;
+        // Write now, since the program may exit before the next periodic write.
+        self.write_snapshot().await;
+        let left = node.leave(time / 2).await;
+        self.update_own_member();
+
+        // Nobody misses the events if all other members have left.
+        let mut others = self.members();
+        others.retain(|member| member.name != node.name());
+        let has_receivers = others.iter().any(|member| member.status != Status::Left)
+            || (others.is_empty() && may_have_pool);
+        match shared.with(|pool| pool.unsent_events()) {
+            unsent @ 1.. if has_receivers => {
+                Err(LeaveError::BroadcastsUnsent { unsent, timeout: time })
+            }
+            _ => left,
+        }
+    }
+
+    /// Removes a failed member from the pool, and stops reconnecting to it.
+    ///
+    /// With `prune`, members also delete its record. A live member refutes the removal, and passing
+    /// this member's own name does nothing. Waits up to 5 s for the message to be sent, after which
+    /// it stays queued.
+    pub async fn force_leave(&self, name: &str, prune: bool) {
+        if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
+            self.wait_while(|pool| pool.is_queued(number), Duration::from_secs(5)).await;
+        }
+    }
+
+    async fn wait_while(&self, is_sending: impl Fn(&Pool) -> bool, time: Duration) {
+        let shared = &self.inner.shared;
+        let sending = async {
+            loop {
+                let sent = shared.sent.notified();
+                if !self.has_peers() || !shared.with(|pool| is_sending(pool)) {
+                    return;
+                }
+                sent.await;
+            }
+        };
+        if timeout(time, sending).await.is_err() {
+            debug!("the last messages were not sent as often as planned");
+        }
+    }
+}
