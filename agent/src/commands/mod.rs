@@ -49,7 +49,7 @@ pub(crate) struct BadCommand {
 }
 
 /// Every command with its description, in the order of the help.
-pub(crate) const HELP: [(&str, &str); 36] = [
+pub(crate) const HELP: [(&str, &str); 37] = [
     ("members", "list the members, and those that left or failed"),
     ("info", "print the name, addresses, health and uptime of this node"),
     ("join ADDR...", "join a cluster through any of these members"),
@@ -78,6 +78,7 @@ pub(crate) const HELP: [(&str, &str); 36] = [
     ("keys ... --here", "install, activate or remove a key on this node only"),
     ("tls reload", "read the certificate files again (QUIC, TCP)"),
     ("event NAME [PAYLOAD]", "send an event to a Serf pool"),
+    ("event --coalesce ...", "let handlers skip it if another with its name follows at once"),
     ("query NAME [PAYLOAD]", "ask all members of a Serf pool"),
     ("reachability", "find unreachable members of a Serf pool"),
     ("rtt NAME [NAME]", "estimate the round trip between two members of a Serf pool"),

@@ -13,7 +13,7 @@ use crate::serf::tags::{Tag, TagsFile};
 
 #[derive(Debug)]
 pub(crate) enum SerfCommand {
-    Event { name: String, payload: String },
+    Event { name: String, payload: String, coalesce: bool },
     Query { name: String, payload: String },
     Reachability,
     Rtt { one: String, other: Option<String> },
@@ -24,6 +24,11 @@ pub(crate) enum SerfCommand {
 impl SerfCommand {
     /// Parses the words after one of the commands. Returns `None` if the command is another one.
     pub(crate) fn parse(command: &str, mut rest: Arguments<'_>) -> Option<Result<Self, String>> {
+        // The flag precedes the name, because the rest is free text.
+        let coalesce = command == "event" && rest.words().first() == Some(&"--coalesce");
+        if coalesce {
+            rest.word();
+        }
         let words = rest.words();
         let needs = |what: &str| Err(format!("{command} needs {what}"));
         Some(match (command, &words[..]) {
@@ -32,7 +37,7 @@ impl SerfCommand {
                 let name = rest.name().unwrap_or_default().to_owned();
                 let payload = rest.text();
                 Ok(match command {
-                    "event" => Self::Event { name, payload },
+                    "event" => Self::Event { name, payload, coalesce },
                     _ => Self::Query { name, payload },
                 })
             }
@@ -76,11 +81,10 @@ impl SerfCommand {
     ) {
         let command = self.name();
         let report = match self {
-            Self::Event { name, payload } => {
+            Self::Event { name, payload, coalesce } => {
                 let bytes = payload.len();
-                or_error(command, serf.send_latest(&name, payload), |()| Report::Broadcast {
-                    bytes,
-                })
+                let send = if coalesce { Serf::send_latest } else { Serf::send_event };
+                or_error(command, send(serf, &name, payload), |()| Report::Broadcast { bytes })
             }
             Self::Query { name, payload } => return query(serf, &name, payload, output).await,
             Self::Reachability => or_error(command, serf.reachability().await, |found| {

@@ -64,7 +64,8 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
             .disable_help_subcommand(true)
             .args(common_flags());
         let is_word = |word: &str| {
-            !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase() || c == '-')
+            word.starts_with(char::is_alphabetic)
+                && word.chars().all(|c| c.is_ascii_lowercase() || c == '-')
         };
         let parts: Vec<_> = forms(name)
             .into_iter()
@@ -72,9 +73,12 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
             .filter(|((part, _), _)| is_word(part))
             .collect();
         if parts.is_empty() {
+            let flag = |(flag, what): (&'static str, &'static str)| {
+                Arg::new(flag).long(flag).action(ArgAction::SetTrue).help(what)
+            };
             let command = match name {
-                "force-leave" => command
-                    .arg(Arg::new(PRUNE.0).long(PRUNE.0).action(ArgAction::SetTrue).help(PRUNE.1)),
+                "event" => command.arg(flag(COALESCE)),
+                "force-leave" => command.arg(flag(PRUNE)),
                 _ => command,
             };
             let usage = forms(name).first().map_or("", |(rest, _)| *rest);
@@ -112,7 +116,9 @@ const KEYS_VALUES: [(&str, &str, &str); 2] = [
     ("file", "FILE", "Read the key from this file, to keep it out of the process list"),
 ];
 
-/// The flag of `force-leave`, which is a part of the command, too.
+/// The flags of `event` and `force-leave`, which are a part of the command, too.
+const COALESCE: (&str, &str) =
+    ("coalesce", "Let handlers skip this event if another with its name follows at once");
 const PRUNE: (&str, &str) = ("prune", "Delete the member's record");
 
 fn common_flags() -> [Arg; 3] {
@@ -149,9 +155,11 @@ impl Remote {
         let mut words = vec![name.to_owned()];
         words.extend(matches.subcommand_name().map(str::to_owned));
         let innermost = matches.subcommand().map_or(matches, |(_, matches)| matches);
+        let is_set = |flag| innermost.try_get_one(flag).ok().flatten() == Some(&true);
+        words.extend(is_set(COALESCE.0).then(|| format!("--{}", COALESCE.0)));
         words.extend(innermost.get_many::<String>("words").into_iter().flatten().cloned());
         for (flag, _) in KEYS_FLAGS.into_iter().chain([PRUNE]) {
-            if innermost.try_get_one(flag).ok().flatten() == Some(&true) {
+            if is_set(flag) {
                 words.push(format!("--{flag}"));
             }
         }
