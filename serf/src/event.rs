@@ -27,8 +27,23 @@ pub enum Event {
     Query(Query),
     /// This member lost a name conflict by majority vote, and has stopped.
     NameLost,
-    /// The subscriber was too slow, and has missed this number of events.
+    /// The subscriber was too slow, and has missed this number of events. Their net effect on the
+    /// members follows, so a list that you build from events stays correct.
     Missed(u64),
+}
+
+impl Event {
+    /// Returns the member whose change this event reports.
+    pub(crate) fn member(&self) -> Option<&Member> {
+        match self {
+            Self::Joined(member)
+            | Self::Left(member)
+            | Self::Failed(member)
+            | Self::Updated(member)
+            | Self::Reaped(member) => Some(member),
+            Self::User(_) | Self::Query(_) | Self::NameLost | Self::Missed(_) => None,
+        }
+    }
 }
 
 /// An event that an application has sent to all members.

@@ -13,9 +13,10 @@ use crate::config::Config;
 use crate::delegate::{Hooks, Shared};
 use crate::driver::drive;
 use crate::error::StartError;
-use crate::handle::{Inner, Serf, Subscription};
+use crate::handle::{Inner, Serf};
 use crate::pool::Pool;
 use crate::snapshot::{Snapshot, SnapshotFile};
+use crate::subscription::Subscription;
 use crate::tags;
 
 /// How many snapshot members a restarted node rejoins through. Each costs a push/pull.

@@ -43,38 +43,77 @@ impl Told {
         let current = members.iter().map(|it| (it.id().clone(), it.clone())).collect();
         let before = std::mem::replace(&mut self.members, current);
 
-        // Departures go first, because a new member may have taken over an address.
-        for (id, old) in &before {
-            let new = self.members.get(id);
-            if old.state.is_live() && !new.is_some_and(|it| it.state.is_live()) {
-                let mut gone = new.unwrap_or(old).clone();
-                // If the record has been reaped, we no longer know why the member went.
-                if new.is_none() {
+        for change in net_changes(&before, &self.members, |it| it.state.is_live()) {
+            match change {
+                NetChange::Departed(member) => events.push(Event::Left(member.clone())),
+                NetChange::Vanished(member) => {
+                    let mut gone = member.clone();
                     gone.state = NodeState::Dead;
+                    events.push(Event::Left(gone));
                 }
-                events.push(Event::Left(gone));
-            }
-            if new.is_none() {
-                events.push(Event::Forgotten(id.clone()));
-            }
-        }
-        for new in members.iter().filter(|it| it.state.is_live()) {
-            let old = before.get(new.id()).filter(|it| it.state.is_live());
-            match old {
-                None => events.push(Event::Joined(new.clone())),
-                Some(old) if old.node != new.node => events.push(Event::Updated(new.clone())),
-                Some(_) => {}
-            }
-            match (old.map_or(NodeState::Alive, |it| it.state), new.state) {
-                (NodeState::Alive, NodeState::Suspect) => {
-                    events.push(Event::Suspected(new.clone()))
+                NetChange::Forgotten(member) => events.push(Event::Forgotten(member.id().clone())),
+                NetChange::Joined(new) => {
+                    events.push(Event::Joined(new.clone()));
+                    events.extend(suspicion(NodeState::Alive, new));
                 }
-                (NodeState::Suspect, NodeState::Alive) => events.push(Event::Cleared(new.clone())),
-                _ => {}
+                NetChange::Kept(old, new) if new.state.is_live() => {
+                    events.extend((old.node != new.node).then(|| Event::Updated(new.clone())));
+                    events.extend(suspicion(old.state, new));
+                }
+                NetChange::Kept(..) => {}
             }
         }
         events
     }
+}
+
+fn suspicion(old: NodeState, new: &Member) -> Option<Event> {
+    match (old, new.state) {
+        (NodeState::Alive, NodeState::Suspect) => Some(Event::Suspected(new.clone())),
+        (NodeState::Suspect, NodeState::Alive) => Some(Event::Cleared(new.clone())),
+        _ => None,
+    }
+}
+
+/// How one member differs between two lists. Serf's subscriptions use this too.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum NetChange<'a, M> {
+    /// It's no longer live. This is its new record.
+    Departed(&'a M),
+    /// It was live and has no record now, so we don't know why it went. `Forgotten` follows.
+    Vanished(&'a M),
+    Forgotten(&'a M),
+    Joined(&'a M),
+    /// The old and new record of a member that is live in both lists, or in neither.
+    Kept(&'a M, &'a M),
+}
+
+/// Compares two member lists. Departures come first, because a new member may have taken over an
+/// address.
+#[doc(hidden)]
+pub fn net_changes<'a, K: Ord, M>(
+    before: &'a BTreeMap<K, M>,
+    after: &'a BTreeMap<K, M>,
+    is_live: impl Fn(&M) -> bool,
+) -> Vec<NetChange<'a, M>> {
+    let mut changes = Vec::new();
+    for (name, old) in before {
+        match (is_live(old), after.get(name)) {
+            (true, Some(new)) if !is_live(new) => changes.push(NetChange::Departed(new)),
+            (true, None) => changes.extend([NetChange::Vanished(old), NetChange::Forgotten(old)]),
+            (false, None) => changes.push(NetChange::Forgotten(old)),
+            _ => {}
+        }
+    }
+    for (name, new) in after {
+        match before.get(name).filter(|old| is_live(old) == is_live(new)) {
+            Some(old) => changes.push(NetChange::Kept(old, new)),
+            None if is_live(new) => changes.push(NetChange::Joined(new)),
+            None => {}
+        }
+    }
+    changes
 }
 
 #[cfg(test)]

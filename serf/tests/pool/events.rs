@@ -5,7 +5,9 @@ use memberlist_serf::wire::{Message, UserEvent};
 use memberlist_serf::{Event, SendError, Status};
 use tokio::time::sleep;
 
-use crate::net::{BOUND, Events, GOSSIP_TIME, Net, Node, addr, config, run_push_pulls, wait_for};
+use crate::net::{
+    BOUND, Events, GOSSIP_TIME, Net, Node, addr, config, leave, run_push_pulls, tags, wait_for,
+};
 
 /// Serf: `TestSerf_eventsUser`.
 #[tokio::test(start_paused = true)]
@@ -212,4 +214,44 @@ async fn neither_a_lone_members_backlog_nor_an_oversized_event_blocks_later_even
         sleep(BOUND).await;
     }
     first.leave(BOUND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_subscriber_gets_the_net_changes_of_the_members() {
+    let net = Net::new();
+    let [first, left, failed, pruned, tagged] = net.pool().await;
+    let mut events = Events::of(&first);
+    events.take().await;
+
+    let _joined = net.join(6, config(6), 1).await;
+    leave(left).await;
+    drop((failed, pruned));
+    tagged.set_tags(tags("role", "db")).await.unwrap();
+    for name in ["n3", "n4"] {
+        wait_for(&[&first], name, Status::Failed).await;
+    }
+    first.force_leave("n4", true).await;
+    for _ in 0..7 {
+        send_events(&first, 300, 0);
+        sleep(GOSSIP_TIME * 3).await;
+    }
+    // This event is still in the buffer.
+    let _late = net.join(7, config(7), 1).await;
+    sleep(GOSSIP_TIME).await;
+
+    let describe = |event| match event {
+        Event::Joined(it) => Some(format!("joined {}", it.name)),
+        Event::Left(it) => Some(format!("left {}", it.name)),
+        Event::Failed(it) => Some(format!("failed {}", it.name)),
+        Event::Updated(it) => Some(format!("updated {}", it.name)),
+        Event::Reaped(it) => Some(format!("reaped {}", it.name)),
+        Event::Missed(_) => Some("missed".to_owned()),
+        _ => None,
+    };
+    let all = events.take().await;
+    assert_eq!(all.iter().filter(|it| matches!(it, Event::User(_))).count(), 2047);
+    assert_eq!(
+        Vec::from_iter(all.into_iter().filter_map(describe)).join(", "),
+        "missed, left n2, failed n3, failed n4, reaped n4, updated n5, joined n6, joined n7"
+    );
 }
