@@ -44,6 +44,9 @@ pub enum SendError {
     /// Another event would make members ignore one that is still being sent. Retry shortly.
     #[error("too many events are waiting to be sent; retry in a second")]
     Busy,
+    /// A key change would cut off members, so nothing was changed.
+    #[error(transparent)]
+    Keys(Box<crate::KeysError>),
     /// The deadline of the query has passed.
     #[error("the query deadline has passed")]
     TooLate,

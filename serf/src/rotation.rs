@@ -42,7 +42,7 @@ pub enum KeysError {
     /// them.
     #[error(
         "kept the keys, because the change would lock out the failed members {}; repeat it after their return, after \
-         `force-leave NAME`, or with --force",
+         `force-leave NAME`, or with --force (`forced_keys`)",
         members.join(", ")
     )]
     WouldLockOut {
@@ -60,7 +60,7 @@ pub enum KeysError {
 }
 
 impl<T: Transport> Serf<T> {
-    /// Works like [`keys`](Self::keys), but first checks that the command cuts off no member.
+    /// Works like [`keys`](Self::keys), but returns a [`KeysError`].
     ///
     /// # Errors
     /// Returns [`KeysError::WouldCutOff`] or [`KeysError::WouldLockOut`] if the check fails.
@@ -77,7 +77,7 @@ impl<T: Transport> Serf<T> {
             }
             KeyCommand::List | KeyCommand::Install(_) => {}
         }
-        Ok(self.keys(command).await?)
+        Ok(self.forced_keys(command).await?)
     }
 
     /// Rotates the whole pool to `key`, and returns the last step's report.
@@ -118,11 +118,11 @@ impl<T: Transport> Serf<T> {
     }
 
     async fn list_keys(&self) -> Result<KeyReport, SendError> {
-        self.keys(&KeyCommand::List).await
+        self.forced_keys(&KeyCommand::List).await
     }
 
     async fn take_step(&self, command: KeyCommand) -> Result<KeyReport, KeysError> {
-        let report = self.keys(&command).await?;
+        let report = self.forced_keys(&command).await?;
         if report.is_complete() { Ok(report) } else { Err(KeysError::Incomplete(Box::new(report))) }
     }
 

@@ -8,7 +8,7 @@ use memberlist::Encryption;
 use memberlist::memory::LinkConfig;
 use memberlist::security::{Keyring, SecretKey};
 use memberlist_serf::wire::{KeyRequest, KeyResponse, Message, Query, QueryResponse, RelayHeader};
-use memberlist_serf::{KeyCommand, KeysError, Status};
+use memberlist_serf::{KeyCommand, KeysError, SendError, Status};
 use tokio::time::{sleep, timeout};
 
 use crate::net::{BOUND, Net, delayed, wait_for};
@@ -252,7 +252,21 @@ async fn only_a_forced_rotation_locks_out_a_failed_member() {
 #[tokio::test(start_paused = true)]
 async fn a_member_that_rejects_a_command_is_reported_with_its_reason() {
     let [first, _second] = Net::new().pool_with(with_first_key).await;
-    let report = first.keys(&KeyCommand::Remove(key(1))).await.unwrap();
+    let report = first.forced_keys(&KeyCommand::Remove(key(1))).await.unwrap();
     assert_eq!((report.members, report.done), (2, 0), "{report:?}");
     assert!(report.failures["n2"].contains("primary"), "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_locks_out_no_failed_member_unless_forced() {
+    let [first, _second, third] = Net::new().pool_with(with_first_key).await;
+    drop(third);
+    wait_for(&[&first], "n3", Status::Failed).await;
+    assert!(first.keys(&KeyCommand::Install(key(2))).await.unwrap().is_complete());
+    for command in [KeyCommand::Use(key(2)), KeyCommand::Remove(key(1))] {
+        let error = first.keys(&command).await.unwrap_err();
+        assert!(matches!(error, SendError::Keys(_)) && error.to_string().contains("n3"), "{error}");
+        assert!(first.forced_keys(&command).await.unwrap().is_complete());
+    }
+    assert_eq!(first.keyring().unwrap().keys(), [key(2)]);
 }
