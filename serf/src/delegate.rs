@@ -111,6 +111,10 @@ impl Shared {
 pub(crate) struct Hooks(pub(crate) Arc<Shared>);
 
 impl Delegate for Hooks {
+    fn speaks_serf(&self) -> bool {
+        true
+    }
+
     fn ack_payload(&self) -> Bytes {
         self.0.lock().ack_payload()
     }

@@ -11,7 +11,7 @@ use memberlist_serf::wire::{KeyRequest, KeyResponse, Message, Query, QueryRespon
 use memberlist_serf::{KeyCommand, KeysError, SendError, Status};
 use tokio::time::{sleep, timeout};
 
-use crate::net::{BOUND, Net, delayed, wait_for};
+use crate::net::{BOUND, Net, addr, delayed, wait_for};
 
 fn key(byte: u8) -> SecretKey {
     SecretKey::from_bytes(&[byte; 32]).unwrap()
@@ -269,4 +269,34 @@ async fn keys_locks_out_no_failed_member_unless_forced() {
         assert!(first.forced_keys(&command).await.unwrap().is_complete());
     }
     assert_eq!(first.keyring().unwrap().keys(), [key(2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_node_passes_no_key_to_its_application() {
+    let net = Net::new();
+    let [first] = net.pool_with(with_first_key).await;
+    let mut config = crate::net::config(2);
+    with_first_key(&mut config);
+    let (builder, mut messages) = memberlist::Builder::new(config.memberlist).messages();
+    let plain = builder.start(net.bind(2)).await.unwrap();
+    plain.join(addr(1)).await.unwrap();
+    wait_for(&[&first], "n2", Status::Alive).await;
+
+    let secret = key(b'K');
+    for command in [KeyCommand::Install(secret.clone()), KeyCommand::Remove(secret.clone())] {
+        assert_eq!(first.forced_keys(&command).await.unwrap().done, 1);
+    }
+    first.forced_keys(&KeyCommand::Use(secret)).await.unwrap();
+    let list = Message::KeyResponse(KeyResponse { keys: vec![base64(b'K')], ..Default::default() });
+    let response = QueryResponse { payload: list.encode(), ..Default::default() };
+    let relay = Message::Relay(RelayHeader::default(), Message::QueryResponse(response).encode());
+    first.memberlist().send_to(addr(2), relay.encode()).await.unwrap();
+    first.send_event("deploy", "v7").unwrap();
+
+    let mut seen = String::new();
+    while let Ok(Some(message)) = timeout(BOUND, messages.next()).await {
+        seen += &String::from_utf8_lossy(&message.payload);
+    }
+    assert!(seen.contains("deploy"));
+    assert!(!seen.contains("KKKK") && !seen.contains(&base64(b'K')), "{seen}");
 }
