@@ -46,7 +46,7 @@ fn values(matches: &ArgMatches, id: &str) -> Vec<Value> {
         texts.map(|text| text.to_string_lossy().into_owned().into()).collect()
     };
     typed(matches, id, |on: &bool| *on)
-        .or_else(|| typed(matches, id, |number: &u16| i64::from(*number)))
+        .or_else(|| typed(matches, id, |number: &u32| i64::from(*number)))
         .or_else(|| typed(matches, id, SocketAddr::to_string))
         .or_else(|| typed(matches, id, humantime::Duration::to_string))
         .or_else(|| typed(matches, id, Handler::to_string))

@@ -120,3 +120,46 @@ fn the_command_line_wins_over_the_files() {
     command.args(["--join", "127.0.0.1:9", "--key", &key]);
     assert_eq!(Agent::spawn_with("a", command).1["key"], crate::keys::fingerprint(&key));
 }
+
+#[test]
+fn a_file_means_what_it_means_to_serf() {
+    let dir = TempDir::new("serf-meaning");
+    let settings = |files: &[serde_json::Value], flags: &[&str]| {
+        let mut args = vec!["--name=a".to_owned()];
+        for (number, options) in files.iter().enumerate() {
+            let file = dir.file(&format!("{number}.json"));
+            fs::write(&file, options.to_string()).unwrap();
+            args.push(format!("--config-file={file}"));
+        }
+        let args = Vec::from_iter(args.iter().map(String::as_str).chain(flags.iter().copied()));
+        let (status, settings, error) = print(&args);
+        assert_eq!(status, 0, "{files:?}: {error}");
+        settings
+    };
+
+    for option in ["reconnect_interval", "reconnect_timeout", "tombstone_timeout", "retry_interval"]
+    {
+        let given = [json!({option: "30m"})];
+        for zero in ["0s", "0", "0h0m"] {
+            assert_eq!(settings(&[json!({option: zero})], &[]), settings(&[json!({})], &[]));
+        }
+        assert_eq!(
+            settings(&[given[0].clone(), json!({option: "0s"})], &[]),
+            settings(&given, &[])
+        );
+        for same in [".5h", "+30.m", "29m.5m30000000µs"] {
+            assert_eq!(settings(&[json!({option: same})], &[]), settings(&given, &[]), "{same}");
+        }
+    }
+    for (options, flags, line) in [
+        (json!({"bind": ":8301"}), &[][..], "default_port = 8301"),
+        (json!({"bind": ":8301"}), &["--bind=127.0.0.1:8302"], "default_port = 8302"),
+        (json!({"bind": ":0"}), &[], "default_port = 7946"),
+        (json!({"retry_interval": "200ms"}), &[], r#"seed_retry_interval = "1s""#),
+        (json!({"tags": {"spare": null}}), &[], r#"tag = ["spare="]"#),
+        (json!({"query_size_limit": 65536}), &[], "max_query_bytes = 65536"),
+    ] {
+        let settings = settings(&[options], flags);
+        assert!(settings.lines().any(|it| it == line), "{line} is missing in {settings}");
+    }
+}

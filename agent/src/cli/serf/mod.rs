@@ -54,15 +54,15 @@ pub(crate) struct SerfFlags {
 
     /// Maximum size of an event's name and payload. Default: 512
     #[arg(long, value_name = "BYTES")]
-    max_event_bytes: Option<u16>,
+    max_event_bytes: Option<u32>,
 
     /// Maximum query size. Default: 1024
     #[arg(long, value_name = "BYTES")]
-    max_query_bytes: Option<u16>,
+    max_query_bytes: Option<u32>,
 
     /// Maximum query response size. Default: 1024
     #[arg(long, value_name = "BYTES")]
-    max_answer_bytes: Option<u16>,
+    max_answer_bytes: Option<u32>,
 }
 
 impl SerfFlags {
@@ -97,9 +97,12 @@ impl SerfFlags {
         config.resolve_name_conflicts = !self.no_name_resolution;
         config.tombstone_timeout =
             self.tombstone_timeout.map_or(config.tombstone_timeout, Into::into);
-        config.max_event_bytes = self.max_event_bytes.map_or(config.max_event_bytes, Into::into);
-        config.max_query_bytes = self.max_query_bytes.map_or(config.max_query_bytes, Into::into);
-        config.max_answer_bytes = self.max_answer_bytes.map_or(config.max_answer_bytes, Into::into);
+        config.max_event_bytes =
+            self.max_event_bytes.map_or(config.max_event_bytes, |it| it as usize);
+        config.max_query_bytes =
+            self.max_query_bytes.map_or(config.max_query_bytes, |it| it as usize);
+        config.max_answer_bytes =
+            self.max_answer_bytes.map_or(config.max_answer_bytes, |it| it as usize);
         config
     }
 }
