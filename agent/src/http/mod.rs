@@ -42,7 +42,7 @@ use tokio::time::timeout;
 
 use self::exporter::{Exporter, Naming};
 use self::server::{Client, Limits, serve};
-use self::status::{BACKLOG, PageData, Snapshot};
+use self::status::{BACKLOG, Changes, PageData, Snapshot};
 use crate::output::sanitize::clean;
 
 const PAGE: &str = include_str!("page.html");
@@ -190,7 +190,7 @@ async fn front(State(site): State<Arc<Site>>) -> Html<Bytes> {
 }
 
 async fn state(State(site): State<Arc<Site>>) -> Result<Json<Snapshot>, Rejection> {
-    site.data.snapshot(0).await.map(Json).map_err(|_| STOPPING)
+    site.data.snapshot().await.map(Json).map_err(|_| STOPPING)
 }
 
 async fn explain(
@@ -245,7 +245,7 @@ async fn events(
 /// A client of the event stream.
 struct Viewer {
     site: Arc<Site>,
-    changes: broadcast::Receiver<sse::Event>,
+    changes: Changes,
     /// The number of lost messages, if the next message must be a snapshot.
     lost: Option<u64>,
     _permit: OwnedSemaphorePermit,
@@ -260,11 +260,7 @@ impl Viewer {
                 Err(RecvError::Closed) => return None,
             }
         }
-        // The waiting messages are older than the snapshot, so they are skipped. Changes that
-        // arrive while the snapshot is made are kept. They may be in the snapshot too, which does
-        // no harm.
-        self.changes = self.changes.resubscribe();
-        let snapshot = self.site.data.snapshot_message(self.lost.take()?).await?;
+        let snapshot = self.site.data.restart(&mut self.changes, self.lost.take()?).await?;
         Some((snapshot, self))
     }
 }

@@ -1,10 +1,8 @@
 "use strict";
 // Names and meta come from other nodes. They are put into text nodes, never read as HTML.
-const MAX_EVENTS = 200, SAMPLES = 120, SVG = "http://www.w3.org/2000/svg";
-// A cell with more characters than this may wrap.
-const LONG_CELL = 24;
+const MAX_EVENTS = 200, PLOT_SECONDS = 120, SVG = "http://www.w3.org/2000/svg";
 // The agent sends a message every second.
-const SILENT_MS = 5000, RETRY_MS = 2000, MAX_PATIENCE_MS = 30000;
+const SILENT_MS = 5000, RETRY_MS = 2000, MAX_PATIENCE_MS = 30000, GAP_SECONDS = 3;
 const $ = (id) => document.getElementById(id);
 const members = new Map(), order = [];
 let own = "";
@@ -26,11 +24,6 @@ function element(tag, className, text) {
 function setText(node, text) {
   const cleaned = clean(text);
   if (node.textContent !== cleaned) node.textContent = cleaned;
-}
-
-function setCell(cell, text) {
-  setText(cell, text);
-  cell.classList.toggle("long", text.length > LONG_CELL);
 }
 
 // Shows an explanation from the library. Each line gets its own element, and some lines are
@@ -70,7 +63,7 @@ function rowOf(name) {
   const row = element("tr", "member"), button = element("button", "", name);
   row.dataset.name = name;
   const cells = [["", ""], ["state", ""], ["number", "since"], ["mono", "at"], ["number", "round trip"],
-    ["number", "incarnation"], ["zone", "zone"], ["", "meta"]].map(([className, label]) => {
+    ["zone", "zone"], ["meta mono", ""]].map(([className, label]) => {
     const cell = element("td", className);
     if (label) cell.dataset.label = label;
     row.append(cell);
@@ -79,8 +72,6 @@ function rowOf(name) {
   button.type = "button";
   button.setAttribute("aria-expanded", "false");
   cells[0].append(button);
-  cells[0].classList.toggle("long", name.length > LONG_CELL);
-  if (name === own) cells[0].append(element("span", "own", "this node"));
   const state = element("span"), word = element("span", "sign");
   state.append(word);
   const steadiness = element("span", "own suspect");
@@ -113,7 +104,10 @@ function place(entry) {
   if (entry.key) order.splice(indexOf(entry.key), 1);
   entry.key = key;
   const at = indexOf(key);
+  // Moving an element takes its focus away.
+  const hasFocus = document.activeElement === entry.button;
   $("members").insertBefore(entry.row, order[at]?.row ?? null);
+  if (hasFocus) entry.button.focus({ preventScroll: true });
   if (entry.why) entry.row.after(entry.why);
   order.splice(at, 0, entry);
 }
@@ -136,12 +130,20 @@ function show(entry) {
   setText(entry.steadiness, member.steady ? "" : "not steady");
   entry.steadiness.hidden = member.steady;
   setText(cells[2], span((performance.now() - entry.since) / 1000));
-  setCell(cells[3], member.addr);
-  setText(cells[4], entry.rtt !== undefined && member.state === "alive" ? entry.rtt.toFixed(2) + " ms" : "");
-  setText(cells[5], String(member.incarnation));
-  setCell(cells[6], member.zone || "");
+  setText(cells[3], member.addr);
+  const rtt = entry.rtt !== undefined && member.state === "alive" ? entry.rtt.toFixed(2) + " ms" : "";
+  setText(cells[4], member.name === own ? "this node" : rtt);
+  cells[4].classList.toggle("dim", member.name === own);
+  cells[4].dataset.label = member.name === own ? "" : "round trip";
+  setText(cells[5], member.zone || "");
   if (member.zone) $("members").parentElement.className = "zones";
-  setCell(cells[7], metaOf(member));
+  setText(cells[6], metaOf(member));
+}
+
+function showAll() {
+  members.forEach(show);
+  $("no-match").hidden = members.size === 0 || order.some(({ row }) => !row.hidden);
+  setText($("no-match"), `No member's name contains "${$("filter").value.trim()}".`);
 }
 
 function forget(name) {
@@ -161,30 +163,48 @@ function toggle(name) {
   } else {
     entry.why = element("tr", "why");
     const cell = element("td");
-    cell.colSpan = 8;
-    cell.append(element("div", "words"));
+    cell.append(explanationOf(name));
     entry.why.append(cell);
     entry.row.after(entry.why);
-    explain(name, entry.why);
   }
+  entry.row.classList.toggle("open", entry.why !== null);
   entry.button.setAttribute("aria-expanded", String(entry.why !== null));
 }
 
-// Fills the explanation inside `parent`.
-async function explain(name, parent) {
-  let text;
-  try {
-    const answer = await fetch("explain/" + encodeURIComponent(name));
-    const plain = (answer.headers.get("content-type") || "").startsWith("text/plain");
-    text = plain ? await answer.text() : "the agent cannot explain a member with this name";
-  } catch {
-    text = "the agent does not answer";
-  }
-  const words = parent.querySelector(".words");
-  if (words) setLines(words, text);
+$("filter").addEventListener("input", showAll);
+
+// ---- explanations
+
+const NO_RESPONSE = "the agent doesn't respond";
+const loading = new WeakSet();
+
+// Returns a box with a member's explanation, which stays current while it is in the page.
+function explanationOf(name) {
+  const box = element("div", "words");
+  box.dataset.member = name;
+  setLines(box, "loading…");
+  explain(box);
+  return box;
 }
 
-$("filter").addEventListener("input", () => members.forEach(show));
+async function explain(box) {
+  if (loading.has(box)) return;
+  loading.add(box);
+  let text = NO_RESPONSE;
+  try {
+    const path = "explain/" + encodeURIComponent(box.dataset.member);
+    const response = await fetch(path, { signal: AbortSignal.timeout(patience) });
+    const isPlain = (response.headers.get("content-type") || "").startsWith("text/plain");
+    // A name such as ".." leads to another page.
+    if (response.status < 500) text = isPlain ? await response.text() : "the agent cannot explain a member with this name";
+  } catch {
+    // The request has failed or timed out.
+  }
+  setLines(box, text);
+  loading.delete(box);
+}
+
+const explainAll = () => document.querySelectorAll(".words[data-member]").forEach(explain);
 
 // ---- events
 
@@ -211,8 +231,7 @@ function explainOnClick(item, name) {
     if (click.target !== button && !window.getSelection().isCollapsed) return;
     button.setAttribute("aria-expanded", String(!words));
     if (words) return words.remove();
-    item.append(element("div", "words"));
-    explain(name, item);
+    item.append(explanationOf(name));
   });
 }
 
@@ -242,7 +261,7 @@ function changed(change) {
   if (isAboutMember(change)) {
     put(change);
     const { why } = members.get(change.name);
-    if (why) explain(change.name, why);
+    if (why) explain(why.querySelector(".words"));
   } else if (change.event === "forgotten") {
     forget(change.name);
   }
@@ -257,23 +276,23 @@ let last = null;
 function plotOf([name, series, unit]) {
   const figure = element("figure"), caption = element("figcaption");
   const image = document.createElementNS(SVG, "svg"), scale = element("div", "scale");
-  image.setAttribute("viewBox", "0 0 " + (SAMPLES - 1) + " 100");
+  image.setAttribute("viewBox", `0 0 ${PLOT_SECONDS} 100`);
   image.setAttribute("preserveAspectRatio", "none");
   image.setAttribute("role", "img");
   image.setAttribute("aria-label", name + " per second");
   for (const y of [1, 50, 99]) {
     const line = document.createElementNS(SVG, "line");
-    for (const [key, value] of [["x1", 0], ["x2", SAMPLES - 1], ["y1", y], ["y2", y]]) line.setAttribute(key, value);
+    for (const [key, value] of [["x1", 0], ["x2", PLOT_SECONDS], ["y1", y], ["y2", y]]) line.setAttribute(key, value);
     image.append(line);
   }
   caption.append(element("span", "name", name));
   const lines = series.map((which) => {
-    const line = document.createElementNS(SVG, "polyline"), legend = element("i", which);
+    const line = document.createElementNS(SVG, "path"), legend = element("i", which);
     line.setAttribute("class", which);
     line.id = name + "-" + which;
     image.append(line);
     caption.append(legend);
-    return { which, line, legend, values: [] };
+    return { which, line, legend, points: [] };
   });
   const chart = element("div", "chart"), top = element("span", "top");
   chart.append(image, top);
@@ -284,25 +303,41 @@ function plotOf([name, series, unit]) {
 }
 const plots = PLOTS.map(plotOf);
 
-function sample(plot, rates) {
-  plot.lines.forEach((line, at) => {
-    line.values.push(rates[at]);
-    if (line.values.length > SAMPLES) line.values.shift();
+// Adds the rates at the agent's time `now`, if there are any, and draws each point at its time.
+function sample(plot, now, rates) {
+  plot.lines.forEach((line, index) => {
+    line.points = line.points.filter(({ at }) => at <= now && at >= now - PLOT_SECONDS);
+    if (!rates) return;
+    line.points.push({ at: now, rate: rates[index] });
     const label = line.which === "drops" ? "" : line.which + " ";
-    setText(line.legend, label + short(rates[at]) + (plot.unit && " " + plot.unit));
+    setText(line.legend, label + short(rates[index]) + (plot.unit && " " + plot.unit));
   });
-  const top = Math.max(1, ...plot.lines.flatMap((line) => line.values)) * 1.1;
-  for (const { line, values } of plot.lines) {
-    const first = SAMPLES - values.length;
-    const points = values.map((value, at) => first + at + "," + (99 - 98 * value / top).toFixed(1));
-    line.setAttribute("points", points.join(" "));
+  const top = Math.max(1, ...plot.lines.flatMap((line) => line.points.map(({ rate }) => rate))) * 1.1;
+  for (const { line, points } of plot.lines) {
+    const steps = points.map(({ at, rate }, index) => {
+      const command = at - points[index - 1]?.at <= GAP_SECONDS ? "L" : "M";
+      return command + (PLOT_SECONDS - now + at).toFixed(1) + "," + (99 - 98 * rate / top).toFixed(1);
+    });
+    line.setAttribute("d", steps.join(" "));
   }
   setText(plot.top, short(top) + (plot.unit && " " + plot.unit));
+}
+
+function showTraffic(stats) {
+  const seconds = last ? stats.at_seconds - last.at_seconds : Infinity;
+  if (seconds <= 0.2) return;
+  const totals = ({ packets, bytes, drops_total }) => [[packets.sent, packets.received], [bytes.sent, bytes.received], [drops_total]];
+  plots.forEach((plot, index) => {
+    const rate = (total, line) => (total - totals(last)[index][line]) / seconds;
+    sample(plot, stats.at_seconds, seconds <= GAP_SECONDS && totals(stats)[index].map(rate));
+  });
+  last = stats;
 }
 
 // ---- messages from the agent
 
 const LEFT = "This node has left the cluster, so its list of members is out of date.";
+const NAME_LOST = "Another process has taken this node's name, so its list of members is out of date.";
 
 function expiry(what, date) {
   const seconds = (Date.parse(date) - Date.now()) / 1000;
@@ -339,7 +374,9 @@ function counted(stats) {
   setText($("score"), String(stats.health.score));
   $("score").className = stats.health.healthy ? "alive" : "suspect";
   setLines($("health"), stats.has_left ? LEFT : stats.health.text);
-  showLink(stats.has_left ? "left" : "live", stats.has_left ? LEFT : "");
+  if (stats.has_lost_name) showLink("name lost", NAME_LOST);
+  else if (stats.has_left) showLink("left", LEFT);
+  else showLink("live", "");
   showProblems(stats);
   showKey(stats.key);
   showCertificate(stats.certificate);
@@ -352,18 +389,9 @@ function counted(stats) {
     entry.rtt = rtts.get(name);
     entry.member.steady = !stats.unsteady.includes(name);
   });
-  members.forEach(show);
-  if (!document.hidden) members.forEach((entry, name) => { if (entry.why) explain(name, entry.why); });
-  const seconds = last ? stats.at_seconds - last.at_seconds : 0;
-  if (seconds > 0.2) {
-    const rate = (of) => (of(stats) - of(last)) / seconds;
-    for (const at of [0, 1]) {
-      const what = PLOTS[at][0];
-      sample(plots[at], ["sent", "received"].map((way) => rate((s) => s[what][way])));
-    }
-    sample(plots[2], [rate((s) => s.drops_total)]);
-  }
-  if (!last || seconds > 0.2) last = stats;
+  showAll();
+  explainAll();
+  showTraffic(stats);
 }
 
 function everything(state) {
@@ -386,7 +414,7 @@ function everything(state) {
 
 // ---- the connection
 
-let source = null, updatedAt = null, watchdog, patience = SILENT_MS;
+let source = null, updatedAt = null, watchdog, retry, patience = SILENT_MS;
 
 function showLink(word, notice) {
   $("link").className = notice ? "lost" : "dim";
@@ -405,16 +433,44 @@ function expectMessage() {
   }, patience);
 }
 
-// Browsers give up after an error status, such as a proxy's 502, so the page retries by itself.
-function reconnect() {
-  source.close();
+function disconnect() {
+  source?.close();
+  source = null;
   clearTimeout(watchdog);
-  setTimeout(connect, RETRY_MS);
-  const since = updatedAt ? ` The last update was at ${updatedAt.toLocaleString([], { hour12: false })}.` : "";
-  showLink("no response", `The agent doesn't respond.${since} Retrying.`);
+  clearTimeout(retry);
 }
 
+// Browsers give up after an error status, such as a proxy's 502, so the page retries by itself.
+function reconnect(word = "no response", cause = "The agent doesn't respond.") {
+  disconnect();
+  retry = setTimeout(connect, RETRY_MS);
+  const since = updatedAt ? ` The last update was at ${updatedAt.toLocaleString([], { hour12: false })}.` : "";
+  showLink(word, `${cause}${since} Retrying.`);
+}
+
+// An `EventSource` hides the response that has failed it, so this repeats the request.
+async function isFull() {
+  try {
+    const response = await fetch("events", { signal: AbortSignal.timeout(SILENT_MS) });
+    if (!response.ok) return (await response.text()).startsWith("too many viewers");
+    await response.body.cancel();
+  } catch {
+    // The agent is down.
+  }
+  return false;
+}
+
+async function failed({ target }) {
+  const isRefused = target.readyState === EventSource.CLOSED && await isFull();
+  if (target !== source) return;
+  if (isRefused) reconnect("too many viewers", "The agent has too many viewers, so close another one.");
+  else reconnect();
+}
+
+// A browser opens only six connections to a host, so hidden tabs give theirs up.
 function connect() {
+  disconnect();
+  if (document.hidden) return setText($("link"), "paused");
   source = new EventSource("events");
   for (const [kind, handle] of [["snapshot", everything], ["change", changed], ["stats", counted]]) {
     source.addEventListener(kind, (message) => {
@@ -424,8 +480,9 @@ function connect() {
       expectMessage();
     });
   }
-  source.addEventListener("error", reconnect);
+  source.addEventListener("error", failed);
   expectMessage();
 }
 
+document.addEventListener("visibilitychange", connect);
 connect();

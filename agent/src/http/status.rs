@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::response::sse;
-use memberlist::{AnyTransport, Closed, Event, Member, Memberlist, NodeId, NodeState};
+use memberlist::transport::lock;
+use memberlist::{AnyTransport, Closed, Event, Finding, Member, Memberlist, NodeId, NodeState};
 use memberlist_serf::{Serf, Subscription};
 use serde::Serialize;
 use serde_json::Value;
@@ -73,6 +74,8 @@ struct StatsView {
     at_seconds: f64,
     /// Whether this node has left, so that its list of members no longer changes.
     has_left: bool,
+    /// Whether another process has this node's name, which also freezes the list.
+    has_lost_name: bool,
     health: HealthView,
     /// The number of members in each state.
     members: BTreeMap<String, usize>,
@@ -148,6 +151,9 @@ struct PastChange {
 
 type NodeName = String;
 
+/// The messages that wait for one viewer.
+pub(crate) type Changes = broadcast::Receiver<sse::Event>;
+
 /// Produces the data of the status page for a node.
 pub(crate) struct PageData {
     pub(crate) node: Memberlist<AnyTransport>,
@@ -194,9 +200,18 @@ impl PageData {
         }
     }
 
-    /// Returns the present state of the node. `missed` is the number of messages that the viewer
-    /// has lost.
-    pub(crate) async fn snapshot(&self, missed: u64) -> Result<Snapshot, Closed> {
+    /// Returns the present state of the node.
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, Closed> {
+        let recent = past_changes(&lock(&self.recent));
+        self.snapshot_with(recent, 0).await
+    }
+
+    /// `missed` is the number of messages that the viewer has lost.
+    async fn snapshot_with(
+        &self,
+        recent: Vec<PastChange>,
+        missed: u64,
+    ) -> Result<Snapshot, Closed> {
         let round_trips: HashMap<NodeId, Duration> =
             self.node.round_trips().await?.into_iter().collect();
         let members = self.members();
@@ -214,23 +229,7 @@ impl PageData {
             version: env!("CARGO_PKG_VERSION"),
         };
         let members = members.iter().map(view).collect();
-        Ok(Snapshot { node, members, stats: self.stats().await?, recent: self.recent(), missed })
-    }
-
-    fn recent(&self) -> Vec<PastChange> {
-        let past = |(at, report): &(Instant, Value)| PastChange {
-            ago_seconds: at.elapsed().as_secs_f64(),
-            report: report.clone(),
-        };
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner).iter().map(past).collect()
-    }
-
-    fn store(&self, report: Value) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.len() == RECENT_CHANGES {
-            recent.pop_front();
-        }
-        recent.push_back((Instant::now(), report));
+        Ok(Snapshot { node, members, stats: self.stats().await?, recent, missed })
     }
 
     fn key(&self) -> Option<KeyView> {
@@ -268,6 +267,7 @@ impl PageData {
         Ok(StatsView {
             at_seconds: self.started.elapsed().as_secs_f64(),
             has_left: self.node.local_member().is_some_and(|own| own.state == NodeState::Left),
+            has_lost_name: health.findings.iter().any(|it| matches!(it, Finding::NameLost { .. })),
             health: HealthView {
                 healthy: health.is_healthy(),
                 score: health.score,
@@ -287,9 +287,19 @@ impl PageData {
         })
     }
 
-    /// Returns the present state as a message for a viewer.
-    pub(crate) async fn snapshot_message(&self, missed: u64) -> Option<sse::Event> {
-        let snapshot = self.snapshot(missed).await.ok()?;
+    /// Returns the present state as a message, and skips the viewer's older `changes`.
+    pub(crate) async fn restart(&self, changes: &mut Changes, missed: u64) -> Option<sse::Event> {
+        // Changes are sent under this lock, so the viewer gets each in only one of the two ways.
+        let recent = {
+            let recent = lock(&self.recent);
+            *changes = changes.resubscribe();
+            past_changes(&recent)
+        };
+        self.snapshot_message(recent, missed).await
+    }
+
+    async fn snapshot_message(&self, recent: Vec<PastChange>, missed: u64) -> Option<sse::Event> {
+        let snapshot = self.snapshot_with(recent, missed).await.ok()?;
         message("snapshot", &snapshot).map(|message| message.retry(RECONNECT_DELAY))
     }
 
@@ -307,10 +317,22 @@ impl PageData {
         loop {
             let message = tokio::select! {
                 event = events.next() => match event {
-                    Some(event) => self.change(event).await,
+                    // Each viewer starts with its own snapshot.
+                    Some(Event::Snapshot { missed: 0, .. }) => None,
+                    Some(Event::Snapshot { missed, .. }) => {
+                        let recent = past_changes(&lock(&self.recent));
+                        self.snapshot_message(recent, missed).await
+                    }
+                    Some(event) => {
+                        self.send_change(event, &viewers);
+                        continue;
+                    }
                     None => return,
                 },
-                Some(event) = self.next_removal(pool_events.as_mut()) => self.change(event).await,
+                Some(event) = self.next_removal(pool_events.as_mut()) => {
+                    self.send_change(event, &viewers);
+                    continue;
+                }
                 _ = ticks.tick() => {
                     exporter.run_upkeep();
                     match viewers.receiver_count() {
@@ -324,11 +346,9 @@ impl PageData {
         }
     }
 
-    async fn change(&self, event: Event) -> Option<sse::Event> {
+    /// Sends a change to the viewers, and stores it for later ones.
+    fn send_change(&self, event: Event, viewers: &broadcast::Sender<sse::Event>) {
         let since_seconds = match &event {
-            // Each viewer starts with its own snapshot.
-            Event::Snapshot { missed: 0, .. } => return None,
-            Event::Snapshot { missed, .. } => return self.snapshot_message(*missed).await,
             Event::Joined(member)
             | Event::Left(member)
             | Event::Updated(member)
@@ -336,10 +356,23 @@ impl PageData {
             | Event::Cleared(member) => Some(member.since.elapsed().as_secs_f64()),
             _ => None,
         };
-        let report = event_report(event)?;
-        self.store(serde_json::to_value(&report).ok()?);
-        message("change", &Change { since_seconds, report })
+        let Some(report) = event_report(event) else { return };
+
+        let mut recent = lock(&self.recent);
+        if recent.len() == RECENT_CHANGES {
+            recent.pop_front();
+        }
+        recent.extend(serde_json::to_value(&report).map(|report| (Instant::now(), report)));
+        message("change", &Change { since_seconds, report }).map(|message| viewers.send(message));
     }
+}
+
+fn past_changes(recent: &VecDeque<(Instant, Value)>) -> Vec<PastChange> {
+    let past = |(at, report): &(Instant, Value)| PastChange {
+        ago_seconds: at.elapsed().as_secs_f64(),
+        report: report.clone(),
+    };
+    recent.iter().map(past).collect()
 }
 
 /// Encodes a message for the viewers. Returns `None` if JSON cannot represent the data, which does

@@ -26,7 +26,7 @@ pub(crate) fn browser() -> Option<PathBuf> {
     candidates.into_iter().find(|program| program.is_file())
 }
 
-/// A browser with one page. Its process is killed on drop.
+/// A browser. Its process is killed on drop.
 pub(crate) struct Browser {
     child: Child,
     socket: WebSocket<TcpStream>,
@@ -61,14 +61,30 @@ impl Browser {
         let (socket, _) = tungstenite::client(url, stream).unwrap();
         let (session, errors) = (String::new(), Vec::new());
         let mut browser = Self { child, socket, session, last_id: 0, errors, _profile: profile };
-        let target = browser.call("Target.createTarget", &json!({ "url": "about:blank" }));
-        let attach = json!({ "targetId": target["targetId"], "flatten": true });
-        let attached = browser.call("Target.attachToTarget", &attach);
-        browser.session = attached["sessionId"].as_str().unwrap().to_owned();
-        for domain in ["Page.enable", "Runtime.enable", "Log.enable"] {
-            browser.call(domain, &json!({}));
-        }
+        browser.new_tab();
         browser
+    }
+
+    /// Opens a tab in the foreground, and uses it for later calls.
+    pub(crate) fn new_tab(&mut self) {
+        self.session.clear();
+        let target = self.call("Target.createTarget", &json!({ "url": "about:blank" }));
+        let attach = json!({ "targetId": target["targetId"], "flatten": true });
+        let attached = self.call("Target.attachToTarget", &attach);
+        self.switch_to(attached["sessionId"].as_str().unwrap().to_owned());
+        for domain in ["Page.enable", "Runtime.enable", "Log.enable"] {
+            self.call(domain, &json!({}));
+        }
+    }
+
+    /// Identifies the current tab.
+    pub(crate) fn tab(&self) -> String {
+        self.session.clone()
+    }
+
+    pub(crate) fn switch_to(&mut self, tab: String) {
+        self.session = tab;
+        self.call("Page.bringToFront", &json!({}));
     }
 
     /// Calls a method, and returns its result.

@@ -1,5 +1,7 @@
 //! The agent's page in a real browser.
 
+mod staying_current;
+
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, mpsc};
@@ -16,6 +18,7 @@ const HOSTILE_NAME: &str = "<img/src=x/onerror=window.hacked=1>";
 const HOSTILE_META: &str = "<script>window.hacked=1</script>";
 
 const HAS_NOTICE: &str = "document.getElementById('notice').checkVisibility()";
+const WHY: &str = "document.querySelector('tr.why .words').innerText";
 const IS_LIVE: &str = "document.getElementById('link').innerText === 'live'";
 
 fn open(http: &str) -> Browser {
@@ -49,7 +52,7 @@ fn has_event(text: &str) -> String {
 
 /// Returns the expression for the number of points in a line of a plot.
 fn points(line: &str) -> String {
-    format!("(document.getElementById({line:?}).getAttribute('points') ?? '').split(' ').length")
+    format!("(document.getElementById({line:?}).getAttribute('d') ?? '').split(' ').length")
 }
 
 #[test]
@@ -159,29 +162,58 @@ fn the_page_keeps_retrying_behind_a_proxy_and_forgets_old_round_trips() {
         rejected.recv_timeout(BOUND).expect("the page retries");
     }
     page.until("the notice", HAS_NOTICE);
+    page.click(&row("b"));
+    page.until("the cause", &format!("{WHY}.includes(\"doesn't respond\")"));
     let (_b, http) = start("b", &[]);
     *upstream.lock().unwrap() = http;
     page.until("the recovery", &format!("{IS_LIVE} && !{HAS_NOTICE}"));
-    assert_eq!(page.eval(&format!("{}.cells[4].innerText", row("b"))), "");
+    assert_eq!(page.eval(&format!("{}.cells[4].innerText", row("b"))), "this node");
 }
 
 #[test]
 #[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
-fn only_a_long_cell_wraps() {
-    let (first, http) = start("web-prod-01", &["--zone", "eu-west-1a", "--meta", "role=web"]);
-    let flags = ["--zone", "eu-west-1b", "--join", &first.addr, "--meta", &"x".repeat(200)];
-    let _second = start("web-prod-02", &flags);
+fn rows_have_two_lines_and_show_everything_when_opened() {
+    let meta =
+        format!(r#"{{"version": "1.42.0", "shards": "{}", "last": "end"}}"#, "17,".repeat(60));
+    let start = |number: usize, more: &[&str]| {
+        let name = format!("payments-api-7d9f8-x2k{number:02}").leak();
+        start(name, &[&["--zone", "eu-west-1a", "--meta", &meta], more].concat())
+    };
+    let (first, http) = start(0, &[]);
+    let _others = Vec::from_iter((1..30).map(|number| start(number, &["--join", &first.addr])));
     let mut page = open(&http);
-    page.until("the second member", &is("web-prod-02", "alive"));
+    page.until("all members", "document.querySelectorAll('tr.member').length === 30");
+    page.eval("document.body.style.fontFamily = 'DejaVu Sans'");
 
-    let wrapped = "[...document.querySelectorAll('tr.member td')].filter((cell) => { \
-        const range = new Range(); range.selectNodeContents(cell); \
-        return range.getBoundingClientRect().height > 30; }).map((cell) => cell.innerText.length)";
-    let fits = "document.querySelector('table').offsetWidth <= document.querySelector('.scroll').offsetWidth";
-    for width in [844, 1024, 1280] {
-        page.screenshot(&format!("wrap-{width}"), (width, 900), "light");
-        assert_eq!(page.eval(wrapped), serde_json::json!([200]), "{width}");
-        assert_eq!(page.eval(fits), true, "{width}");
+    let tallest =
+        "Math.max(...[...document.querySelectorAll('tr.member')].map((it) => it.offsetHeight))";
+    let shortened = |within: &str| {
+        format!(
+            "[...new Set([...{within}.querySelectorAll('td, button')] \
+             .filter((it) => it.scrollWidth > it.clientWidth) \
+             .map((it) => it.classList[0] + ' ' + getComputedStyle(it).textOverflow))].join()"
+        )
+    };
+    let last = row("payments-api-7d9f8-x2k29");
+    for width in [768, 1280, 1920] {
+        page.screenshot(&format!("rows-{width}"), (width, 900), "light");
+        assert!(page.eval(tallest).as_u64().unwrap() <= 60, "{width}");
+        assert_eq!(page.eval(&shortened("document")), "meta ellipsis", "{width}");
+
+        page.click(&last);
+        assert_eq!(page.eval(&shortened(&last)), "", "{width}");
+        assert_eq!(page.eval(&format!("{last}.cells[6].innerText")), meta);
+        page.click(&last);
+    }
+
+    let long: &str = "payments-api-".repeat(9).leak();
+    let _long = super::http::start(long, &["--join", &first.addr]);
+    page.until("the long name", &is(long, "alive"));
+    let button = format!("{}.querySelector('button')", row(long));
+    let fits = format!("{button}.offsetWidth <= {button}.parentElement.offsetWidth");
+    for width in [390, 768] {
+        page.screenshot(&format!("name-{width}"), (width, 900), "light");
+        assert_eq!(page.eval(&fits), true, "{width}");
     }
 }
 
@@ -192,7 +224,7 @@ fn a_troubled_member_is_easy_to_find_and_to_explain() {
     let (z, _) = start("z", &["--key", KEY, "--join", &a.addr]);
     let mut page = open(&http);
     page.until("z alive", &is("z", "alive"));
-    assert_eq!(page.eval(&format!("{}.cells[7].innerText", row("a"))), r"left\u{202e}right");
+    assert_eq!(page.eval(&format!("{}.cells[6].innerText", row("a"))), r"left\u{202e}right");
     a.say("keys rotate --force");
     page.until("the new key", &has_event("new key"));
 
@@ -244,11 +276,10 @@ fn members_are_shown_and_explained(page: &mut Browser) {
         page.until(&format!("{name} alive"), &is(name, "alive"));
     }
     page.until("the round trip", &format!("/\\d ms$/.test({}.cells[4].innerText)", row("b")));
-    assert_eq!(page.eval(&format!("{}.cells[7].innerText", row("b"))), "zone=west rack=3");
+    assert_eq!(page.eval(&format!("{}.cells[6].innerText", row("b"))), "zone=west rack=3");
 
     page.click(&row("b"));
-    let why = "document.querySelector('tr.why .words').innerText";
-    page.until("why b is alive", &format!("{why}.includes('b at 127.0.0.1')"));
+    page.until("why b is alive", &format!("{WHY}.includes('b at 127.0.0.1')"));
     let expanded = format!("{}.querySelector('button').getAttribute('aria-expanded')", row("b"));
     assert_eq!(page.eval(&expanded), "true");
 }
@@ -279,8 +310,7 @@ fn names_are_shown_as_text(page: &mut Browser) {
 fn a_death_is_shown(page: &mut Browser) {
     page.until("b dead", &is("b", "dead"));
     page.until("the event", &has_event("dead b"));
-    let why = "document.querySelector('tr.why .words').innerText";
-    page.until("the death in the explanation", &format!("{why}.includes('has been dead for')"));
+    page.until("the death in the explanation", &format!("{WHY}.includes('has been dead for')"));
     page.until(
         "one dead member in the count",
         "document.getElementById('count-dead').innerText === '1'",
