@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The deduplication window, in Lamport times.
-const TIMES: u64 = 512;
+pub(crate) const TIMES: u64 = 512;
 /// Caps the total size of stored items, above [`TIMES`] of the largest events that Serf allows.
 /// Beyond it, the window shrinks.
 const MAX_BYTES: usize = 8 << 20;

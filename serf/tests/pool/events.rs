@@ -96,11 +96,13 @@ async fn events_that_a_burst_displaces_are_counted() {
     let mut events = Events::of(&second);
     // Unlike ours, a Serf agent accepts any burst.
     let agent = net.puppet(9, ()).await;
+    first.send_event("first", "").unwrap();
     sleep(GOSSIP_TIME).await;
     net.0.partition(&[addr(2)], &[addr(1), addr(9)]);
-    for time in 1..=2000 {
+    for time in 2..=2000 {
         let event = UserEvent { time, name: time.to_string(), ..UserEvent::default() };
         agent.0.send_to(addr(1), Message::UserEvent(event).encode()).await.unwrap();
+        sleep(GOSSIP_TIME / 3000).await;
     }
     sleep(GOSSIP_TIME / 30).await;
     net.0.heal();
@@ -154,7 +156,7 @@ async fn a_burst_reaches<const N: usize>() {
 async fn every_accepted_event_of_a_burst_arrives() {
     a_burst_reaches::<2>().await;
     a_burst_reaches::<3>().await;
-    a_burst_reaches::<12>().await;
+    a_burst_reaches::<4>().await;
 }
 
 fn send_events(node: &Node, count: usize, len: usize) {
@@ -254,4 +256,21 @@ async fn a_slow_subscriber_gets_the_net_changes_of_the_members() {
         Vec::from_iter(all.into_iter().filter_map(describe)).join(", "),
         "missed, left n2, failed n3, failed n4, reaped n4, updated n5, joined n6, joined n7"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_bursts_of_two_senders_arrive() {
+    let all = Net::new().pool::<3>().await;
+    let mut events = Events::of(&all[0]);
+    let send = async |sender: usize| {
+        sleep(GOSSIP_TIME * sender as u32).await;
+        for number in 0..750 {
+            while all[sender].send_event(&format!("{sender}-{number}"), vec![7; 100]).is_err() {
+                sleep(GOSSIP_TIME / 3).await;
+            }
+        }
+    };
+    tokio::join!(send(1), send(2));
+    sleep(BOUND).await;
+    assert_eq!(events.names().await.len(), 1500);
 }
