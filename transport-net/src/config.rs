@@ -41,7 +41,8 @@ pub struct NetConfig {
     pub advertise_addr: Option<SocketAddr>,
 
     /// The network, such as `10.70.0.0/24`, in which to pick the address if `advertise_addr` is
-    /// `None`. Binding fails if the machine has no address there. Defaults to `None`: any network.
+    /// `None`. Binding fails if the first of `bind_addrs` has no address there. Defaults to `None`:
+    /// any network.
     pub advertise_network: Option<IpNet>,
 
     /// The receive buffer size to request for each UDP socket, in bytes. Defaults to 2 MiB, as in

@@ -57,7 +57,8 @@ impl<T: Transport> Memberlist<T> {
     /// [merged](Self::wait_for_remote_states) the application state received so far.
     ///
     /// If no seed responds to its first attempt, a lone node retries for another 5 s before it
-    /// counts as the first of its cluster. Without seeds other than itself, it's ready immediately.
+    /// counts as the first of its cluster. Without seeds other than itself, it's ready immediately,
+    /// so a seed's host name must resolve to the running members from the start.
     ///
     /// Allow more time than `protocol.stream_timeout`, which an attempt on an unresponsive seed can
     /// take. After a crash, the wait lasts until the cluster has released this node's name.
@@ -241,7 +242,14 @@ impl Inner {
         let results = seeds.results.as_ref().ok_or(NotReady::Joining)?;
         let own = self.transport.advertise_addr();
         let silent = self.shared.hub.with_left_seeds(|left| unreachable_seeds(results, own, left));
-        silent.map_or(Ok(()), |finding| Err(NotReady::Retrying(finding)))
+
+        // A load balancer can lead to this node first, and to a member on the next attempt.
+        let mut attempts = results.iter().flat_map(|seed| &seed.attempts);
+        let balancer =
+            attempts.find(|it| it.is_own && it.addr != own && !it.addr.ip().is_loopback());
+        let balancer = balancer.map(|it| format!("{} has only led to this node so far", it.addr));
+        let finding = silent.or(balancer.map(|text| Finding::SeedsUnreachable(text.into())));
+        finding.map_or(Ok(()), |finding| Err(NotReady::Retrying(finding)))
     }
 }
 

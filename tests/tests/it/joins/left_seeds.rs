@@ -135,3 +135,21 @@ async fn the_last_node_is_healthy_although_its_seed_has_advertised_another_addre
     let health = node.health().await.unwrap();
     assert!(health.is_healthy(), "{health}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_balancer_that_first_leads_to_the_node_itself_does_not_make_it_the_first_node() {
+    let cluster = Cluster::in_memory(1);
+    let _member = cluster.start_at(addr(1), builder(1)).await;
+    let host = cluster.network().bind(addr(BALANCER)).unwrap();
+    tokio::spawn(async move {
+        for backend in [0, 1].into_iter().cycle() {
+            let (mut front, _) = host.accept_stream().await.unwrap();
+            let mut back = host.open_stream(&addr(backend).into(), MAX_WAIT).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut front, &mut back).await });
+        }
+    });
+    let node = start_with_seeds(&cluster, &[addr(BALANCER)]).await;
+    assert!(node.seed_results().await.unwrap()[0].is_own());
+    node.wait_until_ready(MAX_WAIT).await.unwrap();
+    assert_eq!(node.member_count(), 2);
+}
