@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use memberlist::{LeaveError, SeedResult, Transport};
+use memberlist::{LeaveError, Transport};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use crate::delegate::now;
-use crate::handle::Serf;
+use crate::handle::{Inner, Serf};
 use crate::member::Status;
 use crate::pool::Pool;
 
@@ -19,22 +19,24 @@ impl<T: Transport> Serf<T> {
     /// # Errors
     /// Fails if the leave couldn't be announced in time. [`LeaveError::BroadcastsUnsent`] counts
     /// the events that reached no member. The member has left anyway, and keeps sending them until
-    /// it's shut down, so you can call this again.
+    /// it's shut down, so calling this again helps while another member is live.
     pub async fn leave(&self, time: Duration) -> Result<(), LeaveError> {
         let (node, shared) = (&self.inner.node, &self.inner.shared);
         let began = Instant::now();
         let mut may_have_pool = false;
-        if !self.has_peers() && shared.with(|pool| pool.unsent_events()) > 0 {
-            // The first join may still find receivers.
-            may_have_pool = match timeout(time / 2, node.seed_results()).await {
-                Ok(results) => !results?.iter().all(SeedResult::is_own),
-                Err(_) => true,
-            };
+        let (unsent, is_holding) = shared.with(|it| (it.unsent_events(), it.is_holding_events()));
+        if unsent > 0 && (is_holding || !self.has_peers()) {
+            may_have_pool =
+                timeout(time / 2, self.finish_first_join()).await.unwrap_or(Ok(true))?;
         }
+
+        let remaining = || (time / 2).saturating_sub(began.elapsed());
+        // Events that remain are counted below.
+        let _ = timeout(remaining(), self.hand_over_large_events()).await;
 
         let number = shared.with(|pool| pool.leave(now()));
         let is_sending = |pool: &Pool| pool.is_queued(number) || pool.is_gossiping_own_events();
-        self.wait_while(is_sending, (time / 2).saturating_sub(began.elapsed())).await;
+        self.wait_while(is_sending, remaining()).await;
         // Write now, since the program may exit before the next periodic write.
         self.write_snapshot().await;
         let left = node.leave(time / 2).await;
@@ -61,6 +63,23 @@ impl<T: Transport> Serf<T> {
     pub async fn force_leave(&self, name: &str, prune: bool) {
         if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
             self.wait_while(|pool| pool.is_queued(number), Duration::from_secs(5)).await;
+        }
+    }
+
+    /// Starts a push/pull if one of our events exceeds a packet, since gossip can't carry it.
+    async fn hand_over_large_events(&self) {
+        let Inner { node, shared, config, .. } = &*self.inner;
+        for peer in node.members().into_iter().filter(|it| it.name() != node.name()) {
+            // A join would undo an earlier leave.
+            let is_needed = |pool: &mut Pool| {
+                !pool.is_leaving() && pool.has_own_event_above(config.packet_bytes())
+            };
+            if !shared.with(is_needed) {
+                return;
+            }
+            if let Err(error) = node.join(peer.addr()).await {
+                debug!(%error, "could not hand over the large events");
+            }
         }
     }
 

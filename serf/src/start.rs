@@ -85,6 +85,9 @@ impl<T: Transport> Serf<T> {
         pool.old_events.at_first_join = config.ignore_old_events;
         pool.old_events.is_catching_up = is_continued;
         settings.seeds.extend(others);
+        if !settings.seeds.is_empty() {
+            pool.hold_events();
+        }
         let shared = Arc::new(Shared::new(pool, &config));
         let subscriptions = [(); N].map(|()| Subscription::to(&shared));
         let hooks = Hooks(Arc::clone(&shared));

@@ -94,6 +94,7 @@ impl Pool {
                 self.receive_event(raw::UserEvent { coalesce: false, time, name, payload });
             }
         }
+        self.release_events();
     }
 
     fn merge_members(&mut self, state: &raw::PushPull, sender: Sender, now: Instant) {

@@ -274,3 +274,44 @@ async fn the_bursts_of_two_senders_arrive() {
     sleep(BOUND).await;
     assert_eq!(events.names().await.len(), 1500);
 }
+
+#[tokio::test(start_paused = true)]
+async fn events_from_before_the_first_join_reach_an_old_pool_once() {
+    let net = Net::new();
+    let [first] = net.pool().await;
+    send_events(&first, 600, 1);
+    let mut late = config(3);
+    late.ignore_old_events = true;
+    let late = net.join(3, late, 1).await;
+    let mut events = Events::of(&late);
+
+    let mut config = config(2);
+    config.memberlist.seeds = vec![addr(1).to_string()];
+    config.ignore_old_events = true;
+    let (job, mut own) = net.start_recorded(2, config).await;
+    let accepted = (0..1000).filter(|it| job.send_event(&it.to_string(), "").is_ok()).count();
+    assert_eq!(accepted, 500);
+    job.leave(BOUND).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    assert_eq!([events.names().await.len(), own.names().await.len()], [500, 500]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_hands_over_an_event_that_exceeds_a_packet() {
+    let [first, second] = Net::new().pool_with(|config| config.max_event_bytes = 9000).await;
+    let mut events = Events::of(&first);
+    send_events(&second, 1, 2000);
+    leave(second).await;
+    wait_for(&[&first], "n2", Status::Left).await;
+    assert_eq!(events.names().await, ["0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_seeds_are_down_still_gets_its_own_event() {
+    let mut config = config(1);
+    config.memberlist.seeds = vec![addr(9).to_string()];
+    let (node, mut events) = Net::new().start_recorded(1, config).await;
+    node.send_event("early", "").unwrap();
+    sleep(GOSSIP_TIME).await;
+    assert_eq!(events.names().await, ["early"]);
+}
