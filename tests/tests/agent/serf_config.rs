@@ -156,6 +156,7 @@ fn a_file_means_what_it_means_to_serf() {
         (json!({"bind": ":8301"}), &["--bind=127.0.0.1:8302"], "default_port = 8302"),
         (json!({"bind": ":0"}), &[], "default_port = 7946"),
         (json!({"retry_interval": "200ms"}), &[], r#"seed_retry_interval = "1s""#),
+        (json!({"retry_interval": "0.3333h"}), &[], r#"seed_retry_interval = "19m 59s 880ms""#),
         (json!({"tags": {"spare": null}}), &[], r#"tag = ["spare="]"#),
         (json!({"query_size_limit": 65536}), &[], "max_query_bytes = 65536"),
     ] {
