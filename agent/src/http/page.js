@@ -1,6 +1,8 @@
 "use strict";
 // Names and meta come from other nodes. They are put into text nodes, never read as HTML.
 const MAX_EVENTS = 200, PLOT_SECONDS = 120, SVG = "http://www.w3.org/2000/svg";
+// Above this number, the browser lays out only the rows that are in view.
+const MANY_MEMBERS = 200;
 // The agent sends a message every second.
 const SILENT_MS = 5000, RETRY_MS = 2000, MAX_PATIENCE_MS = 30000, GAP_SECONDS = 3;
 const $ = (id) => document.getElementById(id);
@@ -134,13 +136,24 @@ function show(entry) {
   const rtt = entry.rtt !== undefined && member.state === "alive" ? entry.rtt.toFixed(2) + " ms" : "";
   setText(cells[4], member.name === own ? "this node" : rtt);
   cells[4].classList.toggle("dim", member.name === own);
-  cells[4].dataset.label = member.name === own ? "" : "round trip";
   setText(cells[5], member.zone || "");
   if (member.zone) $("members").parentElement.className = "zones";
   setText(cells[6], metaOf(member));
 }
 
+// Shares the table's width among the columns, by the length of their longest text.
+function sizeColumns() {
+  const longest = (field) => order.reduce((most, { member }) => Math.max(most, member[field]?.length ?? 0), 0);
+  const { style } = $("members").parentElement;
+  style.setProperty("--name", Math.min(longest("name"), 48) * 1.1 + 5 + "fr");
+  style.setProperty("--state", order.every(({ member }) => member.steady) ? "96px" : "170px");
+  style.setProperty("--addr", longest("addr") + 2 + "fr");
+  style.setProperty("--zone", (longest("zone") && Math.min(longest("zone"), 24) + 3) + "fr");
+}
+
 function showAll() {
+  sizeColumns();
+  $("members").classList.toggle("many", members.size > MANY_MEMBERS);
   members.forEach(show);
   $("no-match").hidden = members.size === 0 || order.some(({ row }) => !row.hidden);
   setText($("no-match"), `No member's name contains "${$("filter").value.trim()}".`);
@@ -405,8 +418,12 @@ function everything(state) {
   for (const name of [...members.keys()]) if (!present.has(name)) forget(name);
   state.members.forEach(put);
   counted(state.stats);
+  // A tab gets a snapshot whenever it is shown again, which must not close what the user has opened.
+  const labelOf = (button) => button.parentElement.querySelector(".word").textContent + " " + button.textContent;
+  const opened = new Set([...$("events").querySelectorAll("[aria-expanded=true]")].map(labelOf));
   $("events").replaceChildren();
   for (const change of state.recent) list(change, new Date(Date.now() - 1000 * change.ago_seconds));
+  for (const button of $("events").querySelectorAll("button")) if (opened.delete(labelOf(button))) button.click();
   if (state.missed > 0) {
     note(new Date(), "snapshot", "", state.missed + " messages were missed; the page shows the present state");
   }

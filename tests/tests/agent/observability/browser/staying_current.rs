@@ -116,4 +116,10 @@ fn the_focus_and_an_open_event_follow_their_member() {
     page.until("the explanation", &format!("{words}.includes('has been dead')"));
     z.signal("CONT");
     page.until("the return", &format!("{words}.includes('has been alive')"));
+
+    let tab = page.tab();
+    page.new_tab();
+    page.switch_to(tab);
+    page.until("a connection", IS_LIVE);
+    page.until("the open explanation", &format!("{words}.includes('has been alive')"));
 }
