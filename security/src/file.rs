@@ -243,11 +243,7 @@ fn blank_comments(text: &mut [u8]) {
 
 fn parse_lines(path: &Path, text: &str) -> Result<Vec<SecretKey>, KeyringFileError> {
     let lines = text.split(['\r', '\n']);
-    let key = |(index, line)| {
-        let bad = |error| KeyringFileError::BadKey { path: path.to_owned(), index, error };
-        SecretKey::from_base64(line).map_err(bad)
-    };
-    lines.filter(|line| !line.trim_ascii().is_empty()).enumerate().map(key).collect()
+    parse_keys(path, lines.filter(|line| !line.trim_ascii().is_empty()))
 }
 
 fn parse_json(path: &Path, text: &str) -> Result<Vec<SecretKey>, KeyringFileError> {
@@ -262,11 +258,16 @@ fn parse_json(path: &Path, text: &str) -> Result<Vec<SecretKey>, KeyringFileErro
         return Err(KeyringFileError::Empty { path: path.to_owned() });
     }
 
-    let key = |(index, text): (usize, &Zeroizing<String>)| {
-        let bad = |error| KeyringFileError::BadKey { path: path.to_owned(), index, error };
-        SecretKey::from_base64(text).map_err(bad)
-    };
-    texts.iter().enumerate().map(key).collect()
+    parse_keys(path, texts.iter().map(|text| text.as_str()))
+}
+
+fn parse_keys<'a>(
+    path: &Path,
+    texts: impl Iterator<Item = &'a str>,
+) -> Result<Vec<SecretKey>, KeyringFileError> {
+    let bad = |index, error| KeyringFileError::BadKey { path: path.to_owned(), index, error };
+    let key = |(index, text)| SecretKey::from_base64(text).map_err(|error| bad(index, error));
+    texts.enumerate().map(key).collect()
 }
 
 /// Writes a JSON array with one key per line. Base64 never needs escaping.
