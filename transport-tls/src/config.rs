@@ -155,7 +155,7 @@ impl TlsConfig {
             None => TlsError::Certificate { what: what(), source },
         };
 
-        let provider = Arc::clone(verifier.provider());
+        let provider = Arc::clone(&verifier.provider);
         put_own_certificate_first(&mut chain, &key, [cert_name, key_name], &provider)?;
         let own_name = chain.first().and_then(name_of);
         let secret = hmac_sha256(b"memberlist stateless reset", key.secret_der());

@@ -107,7 +107,7 @@ impl TlsFiles {
 
         let files: Vec<_> = files.into_iter().collect::<Result<_, _>>()?;
         let input = |at: usize| (names[at].as_str(), files[at].as_slice());
-        let last = current.and_then(|tls| tls.own.as_deref()).map(|own| own.verifier.revocations());
+        let last = current.and_then(|tls| tls.own.as_deref()).map(|own| &*own.verifier.revocations);
         let crl = match last {
             _ if files.len() > 3 => ListFile::Read(input(3), last),
             Some(last) if has_no_crl => ListFile::Missing { name: &names[3], last },

@@ -35,14 +35,14 @@ impl Own {
         let own = dates.next().unwrap_or(Validity::ALWAYS);
         // With no path to a CA that we trust, assume that peers need every certificate in the
         // chain.
-        let verified = verifier.roots().issuer_dates(&chain, verifier.algorithms());
+        let verified = verifier.roots.issuer_dates(&chain, verifier.algorithms());
         let issuers = verified.unwrap_or_else(|| dates.fold(Validity::ALWAYS, Validity::overlap));
         let dates = [own, issuers];
         Self { what: what.to_owned(), chain, ca: ca.to_owned(), verifier, dates }
     }
 
     pub(crate) fn check(&self, now: UnixTime) -> Result<(), TlsError> {
-        if self.verifier.roots().all_expired(now) {
+        if self.verifier.roots.all_expired(now) {
             return Err(TlsError::Expired { what: self.ca.clone() });
         }
 

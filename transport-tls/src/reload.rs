@@ -342,7 +342,7 @@ impl Reloader {
             state.checked = Some(check);
         }
 
-        let missing_list = || tls.own.as_ref()?.verifier.revocations().missing_file_error.clone();
+        let missing_list = || tls.own.as_ref()?.verifier.revocations.missing_file_error.clone();
         status.reload_error = state.reload_error.clone().or_else(missing_list);
         state.rejections.retain(|(.., at)| at.elapsed() < MAX_REJECTION_AGE);
         status.rejections =
@@ -358,10 +358,10 @@ impl Reloader {
         let Some(own) = self.current().and_then(|tls| tls.own) else { return };
 
         if !std::mem::replace(&mut lock(&self.0.state).has_checked_lists, true) {
-            if let Some(error) = &own.verifier.revocations().missing_file_error {
+            if let Some(error) = &own.verifier.revocations.missing_file_error {
                 warn!(target: "memberlist", "{error}");
             }
-            for list in &own.verifier.revocations().of_unknown_cas {
+            for list in &own.verifier.revocations.of_unknown_cas {
                 warn!(
                     target: "memberlist",
                     "{list} is not signed by a CA in {}, so it has no effect unless peers present its CA as an \

@@ -34,7 +34,7 @@ struct List {
     trusted_keys: Vec<Vec<u8>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Revocations {
     /// The lists in the CA file, followed by those of the list file.
     lists: Vec<Arc<List>>,
@@ -48,13 +48,7 @@ pub(crate) struct Revocations {
 
 impl Revocations {
     pub(crate) fn new(algorithms: Algorithms) -> Self {
-        Self {
-            lists: Vec::new(),
-            in_ca_file: 0,
-            algorithms,
-            of_unknown_cas: Vec::new(),
-            missing_file_error: None,
-        }
+        Self { algorithms, ..Self::default() }
     }
 
     /// Reads the lists in the CA file and in `file`. `known` holds the `trusted` CAs, and this

@@ -24,12 +24,12 @@ use crate::x509::Algorithms;
 /// since an address doesn't tell us which name to expect.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterVerifier {
-    roots: Arc<Roots>,
-    provider: Arc<CryptoProvider>,
+    pub(crate) roots: Arc<Roots>,
+    pub(crate) provider: Arc<CryptoProvider>,
     /// Trusts every CA regardless of its dates. Only used for the trait methods that don't verify
     /// chains.
     undated: Arc<dyn ClientCertVerifier>,
-    revocations: Arc<Revocations>,
+    pub(crate) revocations: Arc<Revocations>,
 }
 
 impl ClusterVerifier {
@@ -48,20 +48,8 @@ impl ClusterVerifier {
         })
     }
 
-    pub(crate) fn revocations(&self) -> &Revocations {
-        &self.revocations
-    }
-
-    pub(crate) fn provider(&self) -> &Arc<CryptoProvider> {
-        &self.provider
-    }
-
     pub(crate) fn algorithms(&self) -> Algorithms {
         self.provider.signature_verification_algorithms.all
-    }
-
-    pub(crate) fn roots(&self) -> &Roots {
-        &self.roots
     }
 
     /// Verifies the peer as a server if we `dialled` it, and as a client otherwise.
