@@ -1,12 +1,9 @@
 //! Accepts streams, backing off after errors.
 
-use std::future::Future;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 
-use memberlist_transport::{Backoff, RateLimit};
-use tokio::time::{Sleep, sleep};
+use memberlist_transport::{ErrorBackoff, RateLimit};
 
 /// Accept state that lives outside the future, so that cancelling `accept_stream` loses nothing.
 #[derive(Debug, Default)]
@@ -14,23 +11,14 @@ pub(crate) struct Acceptor {
     pub(crate) next_listener: usize,
     /// Applies after errors that aren't specific to one connection, such as running out of file
     /// descriptors.
-    pub(crate) backoff: Backoff,
-    sleeping: Option<Pin<Box<Sleep>>>,
+    pub(crate) backoff: ErrorBackoff,
     warnings: RateLimit,
     pub(crate) waker: Option<Waker>,
 }
 
 impl Acceptor {
-    pub(crate) fn poll_backoff(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some(sleeping) = &mut self.sleeping {
-            std::task::ready!(sleeping.as_mut().poll(cx));
-            self.sleeping = None;
-        }
-        Poll::Ready(())
-    }
-
     pub(crate) fn start_backoff(&mut self, error: &io::Error) {
-        self.sleeping = Some(Box::pin(sleep(self.backoff.next_delay())));
+        self.backoff.start();
         if let Some(more) = self.warnings.allow() {
             tracing::warn!(target: "memberlist", %error, more,
                 "cannot accept streams; retrying after a backoff");
@@ -49,7 +37,7 @@ mod tests {
         for _ in 0..10 {
             let began = tokio::time::Instant::now();
             acceptor.start_backoff(&io::ErrorKind::OutOfMemory.into());
-            std::future::poll_fn(|cx| acceptor.poll_backoff(cx)).await;
+            std::future::poll_fn(|cx| acceptor.backoff.poll_pause(cx)).await;
             delays.push(began.elapsed().as_millis());
         }
         assert_eq!(delays, [5, 10, 20, 40, 80, 160, 320, 640, 1000, 1000]);

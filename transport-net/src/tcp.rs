@@ -30,7 +30,7 @@ impl Shared {
         keep_waker(&mut acceptor.waker, cx);
 
         loop {
-            std::task::ready!(acceptor.poll_backoff(cx));
+            std::task::ready!(acceptor.backoff.poll_pause(cx));
             let (at, accepted) =
                 std::task::ready!(poll_listeners(&sockets.tcp, acceptor.next_listener, cx));
             // Rotate through the listeners, so that a busy one can't starve the others.

@@ -4,6 +4,8 @@
 
 use std::net::SocketAddr;
 
+use memberlist_transport::{decode_member_addr, encode_member_addr};
+
 use crate::hello::{self, Hello, MAX_LINKS};
 use crate::key_proof::{Binding, Secret};
 
@@ -14,8 +16,8 @@ const OTHER_SECRET: Secret = [3; 32];
 
 /// Checks `bytes` as a hello, a key offer, and a response to an offer.
 pub fn check_greeting(bytes: &[u8]) -> bool {
-    let addr = hello::decode(bytes);
-    assert!(addr.is_none_or(|addr| bytes.starts_with(&hello::encode(addr))));
+    let addr = decode_member_addr(bytes);
+    assert!(addr.is_none_or(|addr| bytes.starts_with(&encode_member_addr(addr))));
     if let Some(hello) = Hello::decode(bytes) {
         assert!(hello.links.len() <= MAX_LINKS);
         assert_eq!(Hello::decode(&hello.encode()), Some(hello));

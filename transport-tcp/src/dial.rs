@@ -200,9 +200,10 @@ impl Shared {
             Network::Tcp(_) => "certificate",
             Network::Supplied { .. } => "verified identity",
         };
-        let found = found.unwrap_or_default().to_owned();
-        let wanted = wanted.unwrap_or_default().to_owned();
-        DialError::WrongName { proof, found, wanted }
+        let found = found.unwrap_or_default();
+        let wanted = wanted.unwrap_or_default();
+        let text = format!("the peer's {proof} is for {found:?}, not for {wanted:?}");
+        DialError::Rejected { kind: io::ErrorKind::PermissionDenied, text }
     }
 
     pub(crate) async fn check_process(
@@ -298,9 +299,10 @@ impl Shared {
         let within = self.config.handshake_timeout;
         tokio::select! {
             biased;
-            connected = timeout(within, connecting) => {
-                connected.unwrap_or(Err(DialError::Timeout(within)))
-            }
+            connected = timeout(within, connecting) => connected.unwrap_or_else(|_| {
+                let text = format!("no connection within {within:?}");
+                Err(DialError::Refused { kind: io::ErrorKind::TimedOut, text })
+            }),
             never = falling_back => never,
         }
     }

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use memberlist_transport::HandshakeRejection;
 use memberlist_transport_tls::alerts;
@@ -60,7 +59,6 @@ pub enum BindError {
 
 #[derive(Clone, Debug)]
 pub(crate) enum DialError {
-    Timeout(Duration),
     Refused {
         kind: io::ErrorKind,
         text: String,
@@ -69,12 +67,6 @@ pub(crate) enum DialError {
     Rejected {
         kind: io::ErrorKind,
         text: String,
-    },
-    WrongName {
-        /// Where the name came from, such as "certificate", for the error message.
-        proof: &'static str,
-        found: String,
-        wanted: String,
     },
     Closed,
 }
@@ -110,16 +102,8 @@ impl DialError {
 
     pub(crate) fn into_io(self) -> io::Error {
         match self {
-            Self::Timeout(limit) => {
-                let text = format!("no connection within {limit:?}");
-                io::Error::new(io::ErrorKind::TimedOut, text)
-            }
             Self::Refused { kind, text } => io::Error::new(kind, text),
             Self::Rejected { kind, text } => io::Error::new(kind, HandshakeRejection(text)),
-            Self::WrongName { proof, found, wanted } => {
-                let text = format!("the peer's {proof} is for {found:?}, not for {wanted:?}");
-                io::Error::new(io::ErrorKind::PermissionDenied, HandshakeRejection(text))
-            }
             Self::Closed => io::Error::new(io::ErrorKind::NotConnected, "the transport is closed"),
         }
     }

@@ -7,9 +7,9 @@
 //! The dialling side sends it first, after the TLS handshake if there is one. It carries that
 //! side's advertised address, with IPv4 encoded as IPv4-mapped IPv6.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 
-use memberlist_transport::canonical_addr;
+use memberlist_transport::{decode_member_addr, encode_member_addr};
 
 const MAGIC: &[u8; 8] = b"mbrlist1";
 
@@ -40,16 +40,11 @@ impl Hello {
             Purpose::Stream => (2, Token::default()),
             Purpose::Requested(token) => (3, token),
         };
-        let ip = match self.addr.ip() {
-            IpAddr::V4(v4) => v4.to_ipv6_mapped(),
-            IpAddr::V6(v6) => v6,
-        };
 
         let mut bytes = [0; HELLO_BYTES];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8] = kind;
-        bytes[9..25].copy_from_slice(&ip.octets());
-        bytes[25..27].copy_from_slice(&self.addr.port().to_be_bytes());
+        bytes[9..27].copy_from_slice(&encode_member_addr(self.addr));
         bytes[27..].copy_from_slice(&token);
         bytes
     }
@@ -58,8 +53,7 @@ impl Hello {
     pub(crate) fn decode(bytes: &[u8; HELLO_BYTES]) -> Option<Self> {
         let (magic, rest) = bytes.split_first_chunk::<8>()?;
         let (&[kind], rest) = rest.split_first_chunk::<1>()?;
-        let (ip, rest) = rest.split_first_chunk::<16>()?;
-        let (port, rest) = rest.split_first_chunk::<2>()?;
+        let (addr, rest) = rest.split_first_chunk::<18>()?;
         let token = Token::try_from(rest).ok()?;
         let purpose = match kind {
             1 => Purpose::Packets,
@@ -68,14 +62,9 @@ impl Hello {
             _ => return None,
         };
 
-        let addr = SocketAddr::new(Ipv6Addr::from(*ip).into(), u16::from_be_bytes(*port));
-        let addr = canonical_addr(addr);
-        (magic == MAGIC && is_member_addr(addr)).then_some(Self { purpose, addr })
+        let addr = decode_member_addr(addr)?;
+        (magic == MAGIC).then_some(Self { purpose, addr })
     }
-}
-
-pub(crate) fn is_member_addr(addr: SocketAddr) -> bool {
-    addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 /// Limits how many connections may claim one address, since every packet to it compares them all.
 const MAX_PER_ADDR: usize = 8;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) connections: usize,
     pub(crate) per_source: usize,
@@ -43,7 +43,7 @@ impl PeerState {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pool {
     limits: Limits,
     peers: HashMap<SocketAddr, PeerState>,
@@ -64,15 +64,7 @@ pub(crate) struct Released {
 
 impl Pool {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self {
-            pending: PendingPackets::new(limits.waiting),
-            limits,
-            peers: HashMap::new(),
-            accepted: SourceCounts::default(),
-            connections: 0,
-            dials: 0,
-            peers_after_prune: 0,
-        }
+        Self { pending: PendingPackets::new(limits.waiting), limits, ..Self::default() }
     }
 
     pub(crate) fn route(&self, addr: SocketAddr, name: Option<&str>) -> Option<&Arc<Conn>> {
@@ -262,7 +254,7 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
             assert!(pool.begin_dial(addr(port)));
             assert!(port == 1 || pool.peers.contains_key(&addr(port - 1)), "a recent failure");
-            pool.end_dial(addr(port), Some(DialError::Timeout(Duration::ZERO)));
+            pool.end_dial(addr(port), Some(DialError::Closed));
         }
 
         assert!(pool.peers.len() < 20, "{} peers", pool.peers.len());

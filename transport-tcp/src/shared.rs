@@ -64,7 +64,7 @@ pub(crate) struct Shared {
     pub(crate) received: PacketQueue,
     /// An empty semaphore that closes with the transport. A `watch` channel would wake its waiters
     /// in random order, so in-memory runs wouldn't be reproducible.
-    closed: SetOnce<()>,
+    pub(crate) closed: SetOnce<()>,
     pub(crate) warnings: RateLimit,
     #[cfg(feature = "metrics")]
     pub(crate) series: memberlist_transport::metrics::Series,
@@ -122,10 +122,6 @@ impl Shared {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.initialized()
-    }
-
-    pub(crate) fn set_closed(&self) {
-        let _ = self.closed.set(());
     }
 
     pub(crate) async fn until_closed(&self) {

@@ -1,6 +1,6 @@
-//! Canonical socket addresses.
+//! Canonical socket addresses, and how transports tell each other a member's address.
 
-use std::net::{SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 /// Returns the canonical form of an address.
 ///
@@ -17,6 +17,28 @@ pub fn canonical_addr(addr: SocketAddr) -> SocketAddr {
         Some(v4) => SocketAddr::new(v4.into(), v6.port()),
         None => SocketAddrV6::new(*v6.ip(), v6.port(), 0, v6.scope_id()).into(),
     }
+}
+
+/// Returns whether a member could advertise `addr`.
+pub fn is_member_addr(addr: SocketAddr) -> bool {
+    addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast()
+}
+
+/// Encodes the address in a hello: 16 bytes of IP, with IPv4 mapped to IPv6, and 2 bytes of port.
+pub fn encode_member_addr(addr: SocketAddr) -> Vec<u8> {
+    let ip = match addr.ip() {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+        IpAddr::V6(v6) => v6,
+    };
+    [&ip.octets()[..], &addr.port().to_be_bytes()].concat()
+}
+
+/// Decodes the address that `bytes` begin with, or returns `None` if no member could advertise it.
+pub fn decode_member_addr(bytes: &[u8]) -> Option<SocketAddr> {
+    let (ip, rest) = bytes.split_first_chunk::<16>()?;
+    let port = u16::from_be_bytes(*rest.first_chunk()?);
+    let addr = canonical_addr(SocketAddr::new(Ipv6Addr::from(*ip).into(), port));
+    is_member_addr(addr).then_some(addr)
 }
 
 #[cfg(test)]

@@ -1,6 +1,10 @@
 //! Exponential backoff for errors that the OS or a peer could repeat indefinitely.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
+
+use tokio::time::{Sleep, sleep};
 
 /// Retry delays, which by default double from 5 ms up to 1 s, as in Go.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +40,34 @@ impl Backoff {
     /// Resets to the shortest delay after a success.
     pub fn reset(&mut self) {
         self.next = self.first;
+    }
+}
+
+/// Pauses the polling of a socket after an error, so that a lasting one doesn't cause a busy loop.
+#[derive(Debug, Default)]
+pub struct ErrorBackoff {
+    delays: Backoff,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl ErrorBackoff {
+    /// Starts a pause, which is longer than the previous one.
+    pub fn start(&mut self) {
+        self.pause = Some(Box::pin(sleep(self.delays.next_delay())));
+    }
+
+    /// Waits until the current pause, if any, is over.
+    pub fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
+        }
+        Poll::Ready(())
+    }
+
+    /// Returns to the shortest pause, after a success.
+    pub fn reset(&mut self) {
+        self.delays.reset();
     }
 }
 

@@ -1,12 +1,13 @@
 //! Limits concurrent inbound handshakes for connection-based transports.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
 use crate::lock::lock;
+use crate::pool::SourceCounts;
 
 /// The inbound handshakes in progress.
 #[derive(Debug, Default)]
@@ -15,7 +16,7 @@ pub struct Handshakes {
     next: u64,
     /// Keyed by an increasing ID, so the oldest comes first.
     all: BTreeMap<u64, (IpAddr, Arc<Notify>)>,
-    of: HashMap<IpAddr, usize>,
+    of: SourceCounts,
 }
 
 impl Handshakes {
@@ -26,12 +27,7 @@ impl Handshakes {
 
     fn remove(&mut self, id: u64) -> Option<Arc<Notify>> {
         let (source, dropped) = self.all.remove(&id)?;
-        if let Some(count) = self.of.get_mut(&source) {
-            *count -= 1;
-            if *count == 0 {
-                self.of.remove(&source);
-            }
-        }
+        self.of.remove(source);
         Some(dropped)
     }
 }
@@ -60,7 +56,7 @@ impl HandshakeSlot {
         let source = source_of(ip);
         let mut state = lock(handshakes);
         // Check this first, so that a source at its limit can't evict anyone else's handshake.
-        if state.of.get(&source).copied().unwrap_or(0) >= max_per_source {
+        if state.of.get(source) >= max_per_source {
             return None;
         }
 
@@ -76,7 +72,7 @@ impl HandshakeSlot {
         let dropped = Arc::new(Notify::new());
         state.next += 1;
         state.all.insert(id, (source, Arc::clone(&dropped)));
-        *state.of.entry(source).or_default() += 1;
+        state.of.add(source);
         Some(Self { handshakes: Arc::clone(handshakes), id, dropped })
     }
 
@@ -122,7 +118,7 @@ mod tests {
         assert!(take(a).is_some());
         drop((first, third, fourth));
         let state = lock(&handshakes);
-        assert_eq!((state.all.len(), state.of.len()), (0, 0));
+        assert_eq!((state.all.len(), state.of.sources()), (0, 0));
     }
 
     #[test]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use memberlist_transport::Transport;
 use memberlist_transport::conformance::{pace_paused_clock, until};
+use memberlist_transport::{Transport, decode_member_addr};
 use quinn::Endpoint;
 use tokio::time::timeout;
 
@@ -60,7 +60,7 @@ async fn a_forwarded_offer_takes_over_no_address() {
     a.send_packet(&relay.local_addr().unwrap().into(), b"secret").await.unwrap();
     let from_a = relay.accept().await.unwrap().await.unwrap();
     let offer = receive(&from_a).await.unwrap();
-    assert_eq!(hello::decode(&offer), Some(a.advertise_addr()));
+    assert_eq!(decode_member_addr(&offer), Some(a.advertise_addr()));
     let to_b = connect(&relay, &b).await;
     hello::send(&to_b, &offer).await.unwrap();
     assert_rejected(&to_b).await;

@@ -105,7 +105,7 @@ impl Shared {
         match pool.route(addr, conn.name.as_deref()) {
             Some(route) => route.request_answer(),
             None => {
-                self.dial_from(&mut pool, addr, conn.name.as_deref(), Urgency::Urgent);
+                self.dial(&mut pool, addr, conn.name.as_deref(), Urgency::Urgent);
             }
         }
 

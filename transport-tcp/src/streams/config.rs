@@ -74,13 +74,7 @@ macro_rules! stream_config {
             /// Builds the pool's config. A new `TcpConfig` field causes a compile error here until
             /// it's added to the list below.
             pub(super) fn for_pool(&self) -> TcpConfig {
-                TcpConfig {
-                    bind_addr: self.advertise_addr,
-                    advertise_addr: None,
-                    advertise_network: None,
-                    tls: None,
-                    $($limit: self.$limit,)*
-                }
+                TcpConfig { $($limit: self.$limit,)* ..TcpConfig::new(self.advertise_addr) }
             }
         }
     };

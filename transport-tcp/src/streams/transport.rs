@@ -10,13 +10,12 @@ use std::time::Duration;
 use memberlist_transport::memory::MemoryProcess;
 use memberlist_transport::{
     Destination, EcoString, IdleStream, MAX_PACKET_BYTES, OpenError, RecvError, SendError, Source,
-    Transport, canonical_addr,
+    Transport, canonical_addr, is_member_addr,
 };
 use tokio::runtime::Handle;
 
 use super::{Acceptor, Connection, Dialler, StreamConfig};
 use crate::endpoint::{Endpoint, forward_to_endpoint};
-use crate::hello::is_member_addr;
 use crate::shared::Network;
 use crate::{BindError, TcpStats, TcpStream};
 

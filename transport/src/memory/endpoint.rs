@@ -14,7 +14,7 @@ use super::alarm::Alarm;
 use super::link::{Dice, LinkConfig};
 use super::process::MemoryProcess;
 use super::stats::Counters;
-use super::stream::MemoryStream;
+use super::stream::{MemoryStream, wake};
 use super::uplink::Uplink;
 use crate::RecvError;
 use crate::lock;
@@ -139,9 +139,7 @@ impl Endpoint {
 
         let waker = inbox.packet_waker.take();
         drop(inbox);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wake(waker);
     }
 
     /// Hands the stream back if the endpoint is closed.
@@ -157,9 +155,7 @@ impl Endpoint {
         inbox.streams.push_back((stream, from));
         let waker = inbox.stream_waker.take();
         drop(inbox);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wake(waker);
         Ok(())
     }
 

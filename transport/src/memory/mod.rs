@@ -123,6 +123,7 @@ struct Shared {
     replaced: Arc<process::Replaced>,
 }
 
+#[derive(Default)]
 struct Table {
     links: Links,
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
@@ -148,15 +149,7 @@ impl MemoryNetwork {
     /// `seed` determines losses, duplicates and jitter, and the random choices of the nodes on this
     /// network.
     pub fn new(seed: u64) -> Self {
-        let table = Table {
-            links: Links::default(),
-            endpoints: HashMap::new(),
-            hosts: HashMap::new(),
-            digest: None,
-            next_port: FIRST_FREE_PORT,
-            pipes: Vec::new(),
-            sweep_at: 64,
-        };
+        let table = Table { next_port: FIRST_FREE_PORT, sweep_at: 64, ..Table::default() };
         Self {
             shared: Arc::new(Shared {
                 seed,

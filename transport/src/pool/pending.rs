@@ -29,7 +29,7 @@ impl Pending {
 /// Packets waiting for a connection, limited by count per address and to 4 MiB in total.
 ///
 /// The caller must eventually [`take`](Self::take) or [`discard`](Self::discard) each queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PendingPackets {
     queues: HashMap<SocketAddr, VecDeque<Pending>>,
     max_per_addr: usize,

@@ -26,3 +26,12 @@ impl SourceCounts {
         };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    impl super::SourceCounts {
+        pub(crate) fn sources(&self) -> usize {
+            self.0.len()
+        }
+    }
+}
