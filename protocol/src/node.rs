@@ -274,13 +274,13 @@ pub(crate) fn canonical_ip(ip: IpAddr) -> IpAddr {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum NodeState {
     /// The member answers probes, or no member has reported otherwise.
-    Alive,
+    Alive = 0,
     /// A probe of the member failed. The member can refute until the suspicion timeout ends.
-    Suspect,
+    Suspect = 1,
     /// The member did not refute the suspicion in time.
-    Dead,
+    Dead = 2,
     /// The member left the cluster.
-    Left,
+    Left = 3,
 }
 
 impl NodeState {
@@ -299,23 +299,12 @@ impl NodeState {
 
     /// Returns the number in both wire formats: 0 alive, 1 suspect, 2 dead, 3 left.
     pub fn as_u8(self) -> u8 {
-        match self {
-            Self::Alive => 0,
-            Self::Suspect => 1,
-            Self::Dead => 2,
-            Self::Left => 3,
-        }
+        self as u8
     }
 
     /// Converts a wire value to a state. The inverse of [`as_u8`](Self::as_u8).
     pub fn from_u8(n: u8) -> Option<Self> {
-        match n {
-            0 => Some(Self::Alive),
-            1 => Some(Self::Suspect),
-            2 => Some(Self::Dead),
-            3 => Some(Self::Left),
-            _ => None,
-        }
+        Self::ALL.get(usize::from(n)).copied()
     }
 }
 

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::wire::member_state::{self, Entry};
+use crate::wire::member_state::{self, Entry, Field};
 
 /// A modified chunk larger than this is split into equal parts.
 const MAX_BYTES: usize = 4096;

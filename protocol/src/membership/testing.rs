@@ -31,27 +31,24 @@ pub struct SuspicionView {
     pub max: Duration,
 }
 
+#[doc(hidden)]
 impl Membership {
     /// Applies one alive message.
-    #[doc(hidden)]
     pub fn testing_alive(&mut self, alive: &Alive<'_>, now: Instant) {
         self.alive(alive, &[], now);
     }
 
     /// Applies one suspect message.
-    #[doc(hidden)]
     pub fn testing_suspect(&mut self, suspect: &Suspect<'_>, now: Instant) {
-        self.suspect(suspect, None, now);
+        self.suspect(suspect, now);
     }
 
     /// Applies one dead message.
-    #[doc(hidden)]
     pub fn testing_dead(&mut self, dead: &Dead<'_>, now: Instant) {
         self.dead(dead, now);
     }
 
     /// Merges one record of a push/pull.
-    #[doc(hidden)]
     pub fn testing_merge(&mut self, record: &RemoteRecord, now: Instant) {
         self.merge_record(record, now);
     }
@@ -60,45 +57,36 @@ impl Membership {
     /// sending anything.
     ///
     /// None of them may be in the table yet, except for this node.
-    #[doc(hidden)]
     pub fn testing_adopt(&mut self, nodes: &[Arc<Node>], now: Instant) {
-        self.adopt(nodes.len(), nodes.iter().map(|node| (node, 1)), now);
+        self.adopt(nodes.iter().map(|node| (node, 1)), now);
     }
 
     /// Same as [`testing_adopt`](Self::testing_adopt), with an incarnation for each node.
-    #[doc(hidden)]
     pub fn testing_adopt_at(&mut self, nodes: &[(Arc<Node>, u32)], now: Instant) {
-        self.adopt(nodes.len(), nodes.iter().map(|(node, at)| (node, *at)), now);
+        self.adopt(nodes.iter().map(|(node, at)| (node, *at)), now);
     }
 
-    fn adopt<'a>(
-        &mut self,
-        count: usize,
-        nodes: impl Iterator<Item = (&'a Arc<Node>, u32)>,
-        now: Instant,
-    ) {
+    fn adopt<'a>(&mut self, nodes: impl Iterator<Item = (&'a Arc<Node>, u32)>, now: Instant) {
+        let (count, _) = nodes.size_hint();
         let own = self.local.id().clone();
         let others = nodes.filter(|(node, _)| node.id != own);
         let record = |(node, at)| Record::new(Arc::clone(node), at, NodeState::Alive, now);
         self.members.extend(count, others.map(record), &mut self.rng);
         // The view is converged, so no member has to confirm it.
-        self.sync.testing_mark_confirmed(self.members.view(), &mut self.rng);
+        self.testing_mark_confirmed();
     }
 
     /// Returns the digest of this node's view.
-    #[doc(hidden)]
     pub fn testing_view(&self) -> u64 {
         self.members.view().to_u64()
     }
 
     /// Starts a delta sync with this peer.
-    #[doc(hidden)]
     pub fn testing_sync(&mut self, peer: Peer, now: Instant) {
         self.begin_sync(peer, (0, 0), true, now);
     }
 
     /// Merges all received states.
-    #[doc(hidden)]
     pub fn testing_merge_all(&mut self, now: Instant) {
         while self.sync.merge_due().is_some() {
             self.merge_slice(now);
@@ -106,37 +94,32 @@ impl Membership {
     }
 
     /// Returns the positions of up to `k` different random members that are alive.
-    #[doc(hidden)]
     pub fn testing_random(&mut self, k: usize) -> Vec<usize> {
         self.members.random(k, &mut self.rng, |record| record.state() == NodeState::Alive)
     }
 
     /// Returns the position of the next probe target.
-    #[doc(hidden)]
     pub fn testing_next_to_probe(&mut self, now: Instant) -> Option<usize> {
         self.next_to_probe(now)
     }
 
     /// Returns the running suspicion of a member.
-    #[doc(hidden)]
     pub fn testing_suspicion(&self, name: &str) -> Option<SuspicionView> {
         let suspicion = self.members.get(name)?.suspicion()?;
         Some(SuspicionView {
             confirmations: suspicion.confirmations(),
-            wanted: suspicion.wanted,
-            min: suspicion.min,
-            max: suspicion.max,
+            wanted: suspicion.plan.wanted,
+            min: suspicion.plan.min,
+            max: suspicion.plan.max,
         })
     }
 
     /// Returns when the next suspicion ends.
-    #[doc(hidden)]
     pub fn testing_next_suspicion(&self) -> Option<Instant> {
         self.timers.next_suspicion()
     }
 
     /// Fires only the suspicion timers that are due, simulating a process that can't send.
-    #[doc(hidden)]
     pub fn testing_expire_suspicions(&mut self, now: Instant) {
         while let Some(id) = self.timers.pop_due_suspicion(now) {
             self.suspicion_expired(&id, now);
@@ -144,20 +127,17 @@ impl Membership {
     }
 
     /// Returns this node's incarnation.
-    #[doc(hidden)]
     pub fn testing_incarnation(&self) -> u32 {
         self.local.incarnation()
     }
 
     /// Sets this node's incarnation.
-    #[doc(hidden)]
     pub fn testing_set_incarnation(&mut self, incarnation: u32) {
         self.local.testing_set_incarnation(incarnation);
         self.store_own_incarnation();
     }
 
     /// Returns the queued updates in send order, encoded for `dialect`.
-    #[doc(hidden)]
     pub fn testing_queued(&self, dialect: Dialect) -> Vec<Bytes> {
         self.gossip
             .updates()
@@ -175,7 +155,6 @@ impl Membership {
     }
 
     /// Removes queued updates and events, and resets the health score.
-    #[doc(hidden)]
     pub fn testing_clear(&mut self) {
         self.gossip.testing_prune(0);
         while self.io.poll_event().is_some() {}

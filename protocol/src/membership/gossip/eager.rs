@@ -188,7 +188,7 @@ impl Membership {
         for position in chosen {
             reaches_alive |= self.members.at(position).state() == NodeState::Alive;
             let to = self.peer_at(position);
-            self.send_later(Outgoing::Gossip { to, eager: true });
+            self.send_later(to, Outgoing::Gossip { eager: true });
         }
 
         self.gossip.eager.last_round = Some(now);

@@ -73,7 +73,7 @@ impl Membership {
         self.gossip_across_zones(chosen.len(), false, now);
         for position in chosen {
             let to = self.peer_at(position);
-            self.send_later(Outgoing::Gossip { to, eager: false });
+            self.send_later(to, Outgoing::Gossip { eager: false });
         }
         self.arm_gossip(now);
         self.release_suspicions(now);

@@ -36,14 +36,14 @@ impl Membership {
         let Some(stamp) = to.name.as_ref().and_then(|name| self.stamp_for_member(name)) else {
             return false;
         };
-        self.send_later(Outgoing::Early { to, id, copy: Some((stamp, payload)) });
+        self.send_later(to, Outgoing::Early { id, copy: Some((stamp, payload)) });
         true
     }
 
     /// Confirms an [`Event::EarlyCopy`].
     #[doc(hidden)]
     pub fn send_early_receipt(&mut self, to: Peer, id: [u8; 16]) {
-        self.send_later(Outgoing::Early { to, id, copy: None });
+        self.send_later(to, Outgoing::Early { id, copy: None });
     }
 
     /// Returns the next stamp for an early copy or a new stream, if the member accepts early

@@ -34,11 +34,12 @@ use self::outgoing::Outgoing;
 use self::sessions::Sessions;
 use super::OperationId;
 use crate::config::Config;
+use crate::node::Peer;
 use crate::replay::SessionId;
 use crate::wire::{Compression, PacketReader, WireFormat};
 
 pub(crate) struct Io {
-    outbox: VecDeque<Outgoing>,
+    outbox: VecDeque<(Peer, Outgoing)>,
     requests: VecDeque<StreamRequest>,
     exchanges: BTreeMap<OperationId, Exchange>,
     events: Events,
@@ -81,8 +82,8 @@ impl Io {
     }
 
     /// Queues a packet ahead of all others, for content that overflowed the one being written.
-    pub(crate) fn send_next(&mut self, outgoing: Outgoing) {
-        self.outbox.push_front(outgoing);
+    pub(crate) fn send_next(&mut self, to: Peer, outgoing: Outgoing) {
+        self.outbox.push_front((to, outgoing));
     }
 
     pub(crate) fn release_memory(&mut self) {

@@ -9,6 +9,7 @@ use super::outgoing::Outgoing;
 use crate::config::ALIVE_FIXED_BYTES;
 use crate::membership::Membership;
 use crate::membership::user::supplied::MESSAGE_OVERHEAD;
+use crate::node::Peer;
 use crate::replay::Stamp;
 use crate::stats::DropReason;
 use crate::wire::Room;
@@ -90,24 +91,24 @@ impl Membership {
         self.count_drops(DropReason::TooLargeToSend, dropped);
     }
 
-    pub(super) fn packet_limit(&self, out: &Outgoing, room: &Room) -> usize {
+    pub(super) fn packet_limit(&self, to: &Peer, out: &Outgoing, room: &Room) -> usize {
         // Don't rely on a peer's limit beyond the assured size, since the path MTU can shrink.
         let safe_bytes = self.io.safe_packet_bytes.min(self.io.assured_packet_bytes);
-        let is_limited = room.max_packet_bytes > safe_bytes && !self.needs_more(out);
+        let is_limited = room.max_packet_bytes > safe_bytes && !self.needs_more(to, out);
         if is_limited { safe_bytes } else { room.max_packet_bytes }
     }
 
     /// Returns whether this packet may need to exceed the safe size to fit its message.
-    fn needs_more(&self, out: &Outgoing) -> bool {
+    fn needs_more(&self, to: &Peer, out: &Outgoing) -> bool {
         match out {
             Outgoing::Ping { .. } | Outgoing::IndirectPing { .. } => false,
             Outgoing::Ack { payload, .. } => payload.len() > self.io.safe_part_bytes(),
             Outgoing::Gossip { .. } => self.has_large_item(),
-            Outgoing::Supplied { payloads, .. } => {
+            Outgoing::Supplied { payloads } => {
                 let first = payloads.first();
                 first.is_some_and(|it| it.len() + MESSAGE_OVERHEAD > self.io.safe_part_bytes())
             }
-            Outgoing::Broadcasts { to, broadcasts, next } => {
+            Outgoing::Broadcasts { broadcasts, next } => {
                 let first = broadcasts.iter().skip(*next).find(|it| it.from != Some(to.addr));
                 first.is_some_and(|it| it.encoded.len() > self.io.safe_part_bytes())
             }

@@ -36,14 +36,6 @@ pub(crate) struct Received {
     pub(crate) has_refused: bool,
 }
 
-impl Received {
-    fn take(&mut self) -> bool {
-        let any = self.left > 0;
-        self.left = self.left.saturating_sub(1);
-        any
-    }
-}
-
 impl Membership {
     /// Starts tracking a packet, with a reply budget proportional to its size.
     ///
@@ -69,10 +61,11 @@ impl Membership {
     /// Takes one reply from the packet's anti-amplification budget. Returns `false` and counts a
     /// drop if it is exhausted.
     pub(crate) fn take_answer(&mut self, received: &mut Received) -> bool {
-        let taken = received.take();
-        if !taken {
+        if received.left == 0 {
             self.count_drop(DropReason::TooManyAnswers);
+            return false;
         }
-        taken
+        received.left -= 1;
+        true
     }
 }

@@ -145,13 +145,10 @@ impl Membership {
             return Err((Rejection::Unsuitable, message));
         }
         let own = self.own_record().node.versions;
-        match check_versions(node.versions).and_then(|()| check_compatible(own, node.versions)) {
-            Ok(()) => Ok(()),
-            Err(_) => {
-                let message = "its protocol or application version is outside this cluster's range";
-                Err((Rejection::Unsuitable, message.to_owned()))
-            }
-        }
+        let checked =
+            check_versions(node.versions).and_then(|()| check_compatible(own, node.versions));
+        let message = "its protocol or application version is outside this cluster's range";
+        checked.map_err(|_| (Rejection::Unsuitable, message.to_owned()))
     }
 
     /// Asks the application to admit a node, and remembers the result so that the merge doesn't ask

@@ -49,16 +49,6 @@ impl Joins {
     pub(crate) fn deferred(&self) -> usize {
         self.deferred.len()
     }
-
-    #[cfg(test)]
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.sources.waiting_bytes
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_reconnecting(&self) -> bool {
-        self.reconnect_timer.is_some()
-    }
 }
 
 #[cfg(test)]
@@ -68,6 +58,16 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::node::NodeId;
+
+    impl Joins {
+        pub(crate) fn held_bytes(&self) -> usize {
+            self.sources.waiting_bytes
+        }
+
+        pub(crate) fn is_reconnecting(&self) -> bool {
+            self.reconnect_timer.is_some()
+        }
+    }
 
     #[test]
     fn an_admission_counts_once_and_the_oldest_is_dropped() {

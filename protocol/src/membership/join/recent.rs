@@ -12,7 +12,6 @@ use std::time::Instant;
 
 use crate::membership::Membership;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::scale::gossip_time;
 use crate::node::{NodeId, NodeState};
 use crate::wire::Dialect;
 
@@ -42,7 +41,7 @@ impl Membership {
             return;
         }
 
-        let until = now + gossip_time(&self.config, self.members.len()) * GOSSIP_TIMES;
+        let until = now + self.gossip_time() * GOSSIP_TIMES;
         let joiners = &mut self.joins.recent.0;
         joiners.retain(|joiner| now < joiner.until && joiner.name != *name);
         if joiners.len() == MAX_JOINERS {
@@ -93,6 +92,6 @@ impl Membership {
 
         let record = self.members.at(left);
         let node = Arc::clone(&record.node);
-        self.send_later(Outgoing::Leave { to, node, incarnation: record.incarnation() });
+        self.send_later(to, Outgoing::Leave { node, incarnation: record.incarnation() });
     }
 }

@@ -10,9 +10,9 @@
 
 use std::time::{Duration, Instant};
 
+use crate::membership::Membership;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::table::members::Members;
-use crate::membership::{Membership, StreamRequestKind};
 use crate::message::PingSource;
 use crate::node::{NodeId, Peer};
 
@@ -89,6 +89,6 @@ impl Membership {
             return;
         }
         self.joins.rediscovery.last = Some(now);
-        self.start_exchange(peer, StreamRequestKind::PushPull { join: false }, Purpose::Meet);
+        self.start_push_pull(peer, Purpose::Meet);
     }
 }

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Awareness {
     score: u32,
     max: u32,

@@ -81,7 +81,7 @@ impl Membership {
         let piggyback = std::mem::take(&mut received.may_carry_updates);
         let dialect = received.dialect;
         let sequence = ping.sequence;
-        self.send_later(Outgoing::Ack { to, dialect, sequence, payload, piggyback });
+        self.send_later(to, Outgoing::Ack { dialect, sequence, payload, piggyback });
     }
 
     /// Nacks a ping meant for a member that used to have our address, which tells the sender that
@@ -91,7 +91,7 @@ impl Membership {
     fn refuse_ping(&mut self, from: &Peer, sequence: u32, received: &mut Received) {
         let dialect = received.dialect;
         if dialect == Dialect::Native && self.take_answer(received) {
-            self.send_later(Outgoing::Nack { to: from.clone(), dialect, sequence });
+            self.send_later(from.clone(), Outgoing::Nack { dialect, sequence });
         }
     }
 
@@ -152,8 +152,8 @@ impl Membership {
     }
 
     pub(crate) fn relay_late(&mut self, sequence: u32) {
-        if let Some(nack) = self.prober.take_nack(sequence) {
-            self.send_later(nack);
+        if let Some((requester, nack)) = self.prober.take_nack(sequence) {
+            self.send_later(requester, nack);
         }
     }
 

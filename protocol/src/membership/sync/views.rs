@@ -35,7 +35,7 @@ impl Membership {
         let Some(name) = received.sender.clone() else { return };
         if self.take_answer(received) {
             let to = Peer::named(from.addr, name);
-            self.send_later(Outgoing::View { to, ask: false });
+            self.send_later(to, Outgoing::View { ask: false });
         }
     }
 }

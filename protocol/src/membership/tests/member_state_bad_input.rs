@@ -5,7 +5,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::wire::member_state::{
-    self, Compare, Delta, Entry, Head, LargeChanges, Pull, Push, Span,
+    self, Compare, Delta, Entry, Field, Head, LargeChanges, Pull, Push, Span,
 };
 use crate::{
     Extensions, MemberState, OperationId, RunId, StateBatch, StreamRequestKind, StreamResponse,

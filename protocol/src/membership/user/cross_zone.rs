@@ -39,7 +39,7 @@ impl Membership {
         let limit = scale::update_limit(self.config.retransmit_mult, self.members.len());
         for position in self.select(self.clock).broadcast_across_zones(is_author, limit) {
             let to = self.peer_at(position);
-            self.send_later(Outgoing::User { to, payload: payload.clone() });
+            self.send_later(to, Outgoing::User { payload: payload.clone() });
         }
     }
 }

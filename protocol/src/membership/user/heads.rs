@@ -168,7 +168,7 @@ impl Membership {
             let body = encode(&Heads { sender: self.local.id(), flags, heads: heads.to_vec() });
             let body = Bytes::from(body);
             for to in &to {
-                self.send_later(Outgoing::Heads { to: to.clone(), body: body.clone() });
+                self.send_later(to.clone(), Outgoing::Heads { body: body.clone() });
             }
         }
     }

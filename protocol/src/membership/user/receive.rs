@@ -9,8 +9,8 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use super::queue::Priority;
-use crate::membership::Membership;
+use super::queue::{Priority, Queued};
+use crate::membership::{Membership, Relation};
 use crate::message::{Broadcast, BroadcastKind, Message};
 use crate::node::NodeId;
 use crate::stats::DropReason;
@@ -42,7 +42,11 @@ impl Membership {
         };
         let next = Broadcast { hops: hops + 1, ..*broadcast };
         let encoded = self.io.encode(&Message::Broadcast(next));
-        self.forward_broadcast(encoded, broadcast.kind, priority, from, now);
+        self.user.window.note_received();
+        let kind = broadcast.kind;
+        let from = Some(from);
+        let queued = Queued { at: now, sent_at: None, from, kind, sequence: 0, alone: false };
+        self.queue_user(encoded, Relation::Unique, priority, queued);
     }
 
     /// Logs a broadcast, and delivers it unless we have its replacement. Returns whether it is new.

@@ -76,7 +76,7 @@ impl Membership {
         }
 
         if !deferred.is_empty() {
-            self.send_later(Outgoing::Supplied { to: to.clone(), payloads: deferred });
+            self.send_later(to.clone(), Outgoing::Supplied { payloads: deferred });
         }
     }
 }

@@ -19,32 +19,19 @@ use crate::message::{
 use crate::node::{Node, NodeState, Versions, canonical};
 use crate::wire::check::{self, address};
 use crate::wire::error::PacketError;
-
-/// An IP address as Go encodes it, in 4 or 16 bytes.
-pub(super) struct IpBytes([u8; 16], usize);
-
-impl IpBytes {
-    /// With `wide`, an IPv4 address keeps the 16-byte form in which we received it.
-    pub(super) fn new(ip: IpAddr, wide: bool) -> Self {
-        let mut bytes = [0; 16];
-        match ip {
-            IpAddr::V4(v4) if wide => Self(v4.to_ipv6_mapped().octets(), 16),
-            IpAddr::V4(v4) => {
-                bytes[..4].copy_from_slice(&v4.octets());
-                Self(bytes, 4)
-            }
-            IpAddr::V6(v6) => Self(v6.octets(), 16),
-        }
-    }
-
-    pub(super) fn as_field(&self) -> Bytes<'_> {
-        Some(self.0[..self.1].into())
-    }
-}
+use crate::wire::native::IpBytes;
 
 /// Encodes empty bytes as nil, as Go does for a value that was never set.
 pub(super) fn bytes_field(bytes: &[u8]) -> Bytes<'_> {
     (!bytes.is_empty()).then(|| bytes.into())
+}
+
+/// With `wide`, an IPv4 address keeps the 16-byte form in which we received it.
+fn member_ip(ip: IpAddr, wide: bool) -> IpBytes {
+    match ip {
+        IpAddr::V4(v4) if wide => IpBytes::new(v4.to_ipv6_mapped().into()),
+        _ => IpBytes::new(ip),
+    }
 }
 
 /// Splits a ping's source into Go's three fields: address, name and port.
@@ -52,11 +39,11 @@ struct Source<'a>(Option<(IpBytes, PingSource<'a>)>);
 
 impl<'a> Source<'a> {
     fn new(source: Option<PingSource<'a>>) -> Self {
-        Self(source.map(|source| (IpBytes::new(source.addr.ip(), false), source)))
+        Self(source.map(|source| (IpBytes::new(source.addr.ip()), source)))
     }
 
     fn addr(&self) -> Bytes<'_> {
-        self.0.as_ref().and_then(|(ip, _)| ip.as_field())
+        self.0.as_ref().and_then(|(ip, _)| bytes_field(ip.as_slice()))
     }
 
     fn name(&self) -> &'a [u8] {
@@ -103,7 +90,7 @@ fn write_part(message: &Message<'_>, out: &mut Vec<u8>) {
         Message::Ping(ping) => write(kind::PING, &ping_body(ping, &Source::new(ping.source)), out),
         Message::IndirectPing(ping) => {
             let source = Source::new(ping.source);
-            let target = IpBytes::new(ping.target.ip(), false);
+            let target = IpBytes::new(ping.target.ip());
             let body = body::IndirectPing {
                 nack: ping.nack,
                 node: ping.node.as_bytes().into(),
@@ -112,7 +99,7 @@ fn write_part(message: &Message<'_>, out: &mut Vec<u8>) {
                 source_addr: source.addr(),
                 source_node: source.name().into(),
                 source_port: source.port(),
-                target: target.as_field(),
+                target: bytes_field(target.as_slice()),
             };
             write(kind::INDIRECT_PING, &body, out);
         }
@@ -140,9 +127,9 @@ fn write_part(message: &Message<'_>, out: &mut Vec<u8>) {
             write(kind::DEAD, &body::Death { from, incarnation: *incarnation, node, proven }, out);
         }
         Message::Alive(alive) | Message::ExtendedAlive(ExtendedAlive { alive, .. }) => {
-            let ip = IpBytes::new(alive.addr.ip(), alive.wide_ipv4);
+            let ip = member_ip(alive.addr.ip(), alive.wide_ipv4);
             let body = body::Alive {
-                addr: ip.as_field(),
+                addr: bytes_field(ip.as_slice()),
                 incarnation: alive.incarnation,
                 meta: bytes_field(alive.meta),
                 node: alive.node.as_bytes().into(),
@@ -166,7 +153,7 @@ fn ping_body<'a>(ping: &Ping<'a>, source: &'a Source<'_>) -> body::Ping<'a> {
         node: ping.node.as_bytes().into(),
         seq_no: ping.sequence,
         source_addr: source.addr(),
-        source_node: source.0.as_ref().map_or(b"".as_slice(), |(_, s)| s.node.as_bytes()).into(),
+        source_node: source.name().into(),
         source_port: source.port(),
         native: native(ping.native),
     }
@@ -178,9 +165,9 @@ pub(crate) fn encode_node_state(
     state: NodeState,
     out: &mut Vec<u8>,
 ) {
-    let ip = IpBytes::new(node.addr.ip(), node.wide_ipv4);
+    let ip = member_ip(node.addr.ip(), node.wide_ipv4);
     let body = body::NodeState {
-        addr: ip.as_field(),
+        addr: bytes_field(ip.as_slice()),
         incarnation,
         meta: bytes_field(&node.meta),
         name: node.id.as_str().as_bytes().into(),

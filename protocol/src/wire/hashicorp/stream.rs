@@ -181,15 +181,6 @@ impl MessageReader {
         self.read + self.arrived.len() + reserved
     }
 
-    #[cfg(test)]
-    pub(crate) fn reserved_bytes(&self) -> usize {
-        let nodes = match &self.next {
-            Next::Nodes(state) => state.state.nodes.capacity(),
-            _ => 0,
-        };
-        self.arrived.capacity() + nodes * size_of::<crate::wire::stream::RemoteRecord>()
-    }
-
     /// Returns whether the stream could end cleanly here.
     pub(crate) fn is_idle(&self) -> bool {
         let between = matches!(self.next, Next::Kind | Next::Nothing);
@@ -448,6 +439,16 @@ fn checked_len(len: i64, limit: usize) -> Result<usize, StreamError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl MessageReader {
+        pub(crate) fn reserved_bytes(&self) -> usize {
+            let nodes = match &self.next {
+                Next::Nodes(state) => state.state.nodes.capacity(),
+                _ => 0,
+            };
+            self.arrived.capacity() + nodes * size_of::<crate::wire::stream::RemoteRecord>()
+        }
+    }
 
     fn read(pieces: &[&[u8]]) -> Result<Option<StreamItem>, StreamError> {
         let mut reader = MessageReader::new(StreamLimits::default(), 7946);

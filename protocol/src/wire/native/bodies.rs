@@ -133,18 +133,21 @@ bodies! {
         flags: u8,
         nodes: u32,
         user_state_bytes: u32,
+        /// The sender's name, or empty.
         from: &'a str,
+        /// The intended recipient, or empty for any node.
         to: &'a str,
     }
 }
 
-pub(super) struct IpBytes {
+/// An IP address as both formats encode it, in 4 or 16 bytes.
+pub(crate) struct IpBytes {
     bytes: [u8; 16],
     len: usize,
 }
 
 impl IpBytes {
-    pub(super) fn new(ip: IpAddr) -> Self {
+    pub(crate) fn new(ip: IpAddr) -> Self {
         let mut bytes = [0; 16];
         let len = match ip {
             IpAddr::V4(v4) => {
@@ -160,7 +163,11 @@ impl IpBytes {
     }
 
     pub(super) fn with_port(&self, port: u16) -> AddrBody<'_> {
-        AddrBody { ip: &self.bytes[..self.len], port }
+        AddrBody { ip: self.as_slice(), port }
+    }
+
+    pub(crate) fn as_slice(&self) -> &[u8] {
+        &self.bytes[..self.len]
     }
 }
 
