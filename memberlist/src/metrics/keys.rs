@@ -2,8 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use metrics::Gauge;
-
 use super::catalogue::{KEY_OPENED, KEY_PRIMARY, KEY_SEALED};
 use super::registry::{CounterSeries, Name, Registry};
 use super::sample::KeyCounts;
@@ -27,7 +25,7 @@ impl KeySeries {
     pub(super) fn write(&mut self, registry: &Registry<'_>, keys: &[KeyCounts]) {
         let primary = keys.first().map(|key| self.label(&key.fingerprint));
         let set_primary = |label: &str, value: f64| {
-            Name(&KEY_PRIMARY, &[label]).register::<Gauge>(registry).set(value);
+            Name(&KEY_PRIMARY, &[label]).gauge(registry).set(value);
         };
         if let Some(former) = self.primary.take_if(|former| Some(former.as_str()) != primary) {
             set_primary(&former, 0.0);

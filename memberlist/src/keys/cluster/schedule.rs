@@ -120,7 +120,7 @@ impl KeyManager<'_> {
             }
 
             blocked_by = if overdue.is_some() { Some(self.absent_hosts().await) } else { None };
-            self.local.state().set_overdue(overdue);
+            self.local.state().overdue = overdue;
         }
     }
 
@@ -202,11 +202,9 @@ impl KeyManager<'_> {
         };
 
         let mut state = self.local.state();
-        if state.overdue().is_none() {
+        if state.overdue.is_none() {
             let seconds = late_after.as_secs();
-            state.set_overdue(Some(format!(
-                "a step has been running for over {seconds} s; {cause}"
-            )));
+            state.overdue = Some(format!("a step has been running for over {seconds} s; {cause}"));
         }
     }
 

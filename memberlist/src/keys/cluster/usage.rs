@@ -73,7 +73,7 @@ impl KeyManager<'_> {
             let others = self.live().len().saturating_sub(1);
             // If no member responds, we keep the previous result.
             if let Some(messages) = self.sampled_mean(own, others).await {
-                self.local.state().set_overused((messages >= MESSAGE_LIMIT).then_some(own.key));
+                self.local.state().overused = (messages >= MESSAGE_LIMIT).then_some(own.key);
             }
             // A lone node has only its own estimate, so it asks again as soon as it has members.
             if others > 0 {

@@ -10,9 +10,9 @@ pub(crate) struct FileSync {
     /// The keys in the file when we last wrote or applied it. `None` if it was never readable.
     content: Option<Vec<Fingerprint>>,
     /// Whether applying the file would undo a rotation.
-    is_stale: bool,
+    pub(crate) is_stale: bool,
     /// Why the last external edit hasn't been applied.
-    reload_error: Option<String>,
+    pub(crate) reload_error: Option<String>,
 }
 
 impl FileSync {
@@ -35,22 +35,6 @@ impl FileSync {
 
     pub(crate) fn content(&self) -> Option<&[Fingerprint]> {
         self.content.as_deref()
-    }
-
-    pub(crate) fn is_stale(&self) -> bool {
-        self.is_stale
-    }
-
-    pub(super) fn set_stale(&mut self, is_stale: bool) {
-        self.is_stale = is_stale;
-    }
-
-    pub(crate) fn reload_error(&self) -> Option<&String> {
-        self.reload_error.as_ref()
-    }
-
-    pub(crate) fn set_reload_error(&mut self, error: Option<String>) {
-        self.reload_error = error;
     }
 
     pub(crate) fn note_written(&mut self, change: u64, content: Vec<Fingerprint>) {

@@ -1,16 +1,10 @@
 //! Encodes member names for the key history and side files.
 
-use std::fmt::Write;
-
 use memberlist_protocol::NodeId;
 
 /// Hex-encodes a name, because it may contain spaces and newlines.
 pub(crate) fn name_to_hex(name: &NodeId) -> String {
-    let mut text = String::new();
-    for byte in name.as_str().bytes() {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    name.as_str().bytes().map(|byte| format!("{byte:02x}")).collect()
 }
 
 pub(crate) fn name_from_hex(hex: &str) -> Option<NodeId> {

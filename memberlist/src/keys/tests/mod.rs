@@ -7,6 +7,7 @@ mod streams;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use memberlist_protocol::keys::{Asking, TOPIC};
@@ -22,6 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::exchange::{KeyClient, requests, status};
 use super::local::LocalKeys;
+use super::roster::Roster;
 use super::state::Origin::{Network, Operator};
 use super::*;
 use crate::config::Encryption;
@@ -30,6 +32,15 @@ use crate::layers::{LayerError, Sealing};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
+
+impl LocalKeys {
+    pub(crate) fn testing(own: &str, encryption: &Encryption) -> Self {
+        let own = own.parse().unwrap();
+        let format = Default::default();
+        let roster = Roster { own, format, hub: Arc::default(), commands: Default::default() };
+        Self::new(encryption, roster, Duration::from_secs(1), rand::SeedableRng::seed_from_u64(0))
+    }
+}
 
 fn key(n: u8) -> SecretKey {
     SecretKey::from_bytes(&[n; 32]).unwrap()
