@@ -102,34 +102,24 @@ impl Registry<'_> {
     }
 }
 
-pub(super) trait Handle {
-    fn register(recorder: &dyn Recorder, key: &Key) -> Self;
-}
-
-impl Handle for Counter {
-    fn register(recorder: &dyn Recorder, key: &Key) -> Self {
-        recorder.register_counter(key, &METADATA)
-    }
-}
-
-impl Handle for Gauge {
-    fn register(recorder: &dyn Recorder, key: &Key) -> Self {
-        recorder.register_gauge(key, &METADATA)
-    }
-}
-
-impl Handle for Histogram {
-    fn register(recorder: &dyn Recorder, key: &Key) -> Self {
-        recorder.register_histogram(key, &METADATA)
-    }
-}
-
 /// Identifies a series by its catalogue row and label values.
 #[derive(Clone, Copy)]
 pub(super) struct Name<'a>(pub(super) &'static Row, pub(super) &'a [&'a str]);
 
 impl Name<'_> {
-    pub(super) fn register<H: Handle>(self, registry: &Registry<'_>) -> H {
+    pub(super) fn gauge(self, registry: &Registry<'_>) -> Gauge {
+        registry.recorder.register_gauge(&self.key(registry), &METADATA)
+    }
+
+    fn counter(self, registry: &Registry<'_>) -> Counter {
+        registry.recorder.register_counter(&self.key(registry), &METADATA)
+    }
+
+    fn histogram(self, registry: &Registry<'_>) -> Histogram {
+        registry.recorder.register_histogram(&self.key(registry), &METADATA)
+    }
+
+    fn key(self, registry: &Registry<'_>) -> Key {
         let Self(Row { metric, .. }, values) = self;
         debug_assert_eq!(metric.labels.len(), values.len(), "{}", metric.name);
 
@@ -137,13 +127,7 @@ impl Name<'_> {
         let own = own.map(|(name, value)| Label::new(*name, (*value).to_owned()));
         let labels: Vec<_> =
             own.chain(node_labels(registry.labels, &taken_labels(metric))).collect();
-        H::register(registry.recorder, &Key::from_parts(metric.name, labels))
-    }
-
-    /// Registers the series again. Returns `None` if only the old handle reaches the right
-    /// recorder.
-    pub(super) fn renew<H: Handle>(self, registry: &Registry<'_>) -> Option<H> {
-        registry.is_original.then(|| self.register(registry))
+        Key::from_parts(metric.name, labels)
     }
 }
 
@@ -154,7 +138,7 @@ pub(super) struct CounterSeries {
 
 impl CounterSeries {
     pub(super) fn new(registry: &Registry<'_>, name: Name<'_>) -> Self {
-        Self { handle: name.register(registry), written: 0 }
+        Self { handle: name.counter(registry), written: 0 }
     }
 
     /// Increments the counter by the change in `count` since the last call.
@@ -165,10 +149,8 @@ impl CounterSeries {
 
         // Most counters rarely change. Incrementing by zero is cheaper than registering again, and
         // keeps them in the exporter, so that alerts see their first increase.
-        if increase > 0
-            && let Some(handle) = name.renew(registry)
-        {
-            self.handle = handle;
+        if increase > 0 && registry.is_original {
+            self.handle = name.counter(registry);
         }
         self.handle.increment(increase);
     }
@@ -176,7 +158,7 @@ impl CounterSeries {
 
 /// Sets a gauge, falling back to its original handle `first` if it can't be registered again.
 pub(super) fn set_gauge(registry: &Registry<'_>, name: Name<'_>, first: &Gauge, value: f64) {
-    name.renew(registry).as_ref().unwrap_or(first).set(value);
+    if registry.is_original { name.gauge(registry).set(value) } else { first.set(value) }
 }
 
 /// To limit allocations, a histogram registers again at most once per published sample.
@@ -188,7 +170,7 @@ pub(super) struct HistogramSeries {
 
 impl HistogramSeries {
     pub(super) fn new(registry: &Registry<'_>, name: Name<'static>) -> Self {
-        Self { name, held: Mutex::new((name.register(registry), 0)) }
+        Self { name, held: Mutex::new((name.histogram(registry), 0)) }
     }
 
     pub(super) fn record(&self, destination: &Destination, value: f64) {
@@ -196,9 +178,11 @@ impl HistogramSeries {
         let updates = destination.updates.load(Relaxed);
         if *registered_after != updates {
             *registered_after = updates;
-            if let Some(renewed) = destination.with_registry(|registry| self.name.renew(registry)) {
-                *handle = renewed;
-            }
+            destination.with_registry(|registry| {
+                if registry.is_original {
+                    *handle = self.name.histogram(registry);
+                }
+            });
         }
         handle.record(value);
     }

@@ -64,7 +64,7 @@ impl Sampled {
         let gauges = GAUGES.iter().map(|(row, value, _)| Name(row, value.as_slice()));
         Self {
             counters: counters.map(|name| CounterSeries::new(registry, name)).collect(),
-            gauges: gauges.map(|name| name.register(registry)).collect(),
+            gauges: gauges.map(|name| name.gauge(registry)).collect(),
             keys: KeySeries::default(),
         }
     }
