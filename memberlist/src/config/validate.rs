@@ -8,6 +8,12 @@ use memberlist_security::Label;
 use super::Config;
 use crate::seeds::address::{JoinAddress, split_lists};
 
+/// Returns a fault for each failed check, given as the field, whether it is valid, and its rule.
+fn faults(checks: &[(&'static str, bool, &'static str)]) -> Vec<ConfigFault> {
+    let broken = checks.iter().filter(|(_, holds, _)| !holds);
+    broken.map(|&(field, _, rule)| ConfigFault { field, rule }).collect()
+}
+
 fn limit_errors(config: &Config) -> Vec<ConfigFault> {
     let limits = stream_limits(config);
     let checks = [
@@ -37,8 +43,7 @@ fn limit_errors(config: &Config) -> Vec<ConfigFault> {
             "must be more than the largest user state, 20 MiB",
         ),
     ];
-    let broken = checks.into_iter().filter(|(_, holds, _)| !holds);
-    broken.map(|(field, _, rule)| ConfigFault { field, rule }).collect()
+    faults(&checks)
 }
 
 impl Config {
@@ -56,26 +61,16 @@ impl Config {
     /// Like `validate`, but without the protocol settings.
     pub(crate) fn own_errors(&self) -> Vec<ConfigFault> {
         let mut errors = limit_errors(self);
-        let mut require = |holds: bool, field, rule| {
-            if !holds {
-                errors.push(ConfigFault { field, rule });
-            }
-        };
-        let readable = |seed: &String| {
-            seed.trim().is_empty() || JoinAddress::parse(seed, self.default_port).is_ok()
-        };
-        require(
-            self.seeds.iter().all(|seed| !seed.trim().is_empty()),
-            "seeds",
-            "must not have an empty entry",
-        );
-        require(
-            split_lists(&self.seeds).iter().all(readable),
-            "seeds",
-            "must be written as [name/]host[:port]",
-        );
-        require(NodeId::new(&self.name).is_ok(), "name", "must have 1 to 255 bytes");
-        require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
+        let is_empty = |seed: &String| seed.trim().is_empty();
+        let is_readable =
+            |seed: &String| is_empty(seed) || JoinAddress::parse(seed, self.default_port).is_ok();
+        let are_readable = split_lists(&self.seeds).iter().all(is_readable);
+        errors.extend(faults(&[
+            ("seeds", !self.seeds.iter().any(is_empty), "must not have an empty entry"),
+            ("seeds", are_readable, "must be written as [name/]host[:port]"),
+            ("name", NodeId::new(&self.name).is_ok(), "must have 1 to 255 bytes"),
+            ("label", Label::new(&self.label).is_ok(), "must have at most 255 bytes"),
+        ]));
         #[cfg(feature = "encryption")]
         if let Some(encryption) = &self.encryption {
             errors.extend(encryption.errors(self.protocol.wire_format));
@@ -145,8 +140,7 @@ fn schedule_errors(
             "must be at most 32 times `rotate_every`",
         ),
     ];
-    let broken = checks.into_iter().filter(|(_, holds, _)| !holds);
-    broken.map(|(field, _, rule)| ConfigFault { field, rule }).collect()
+    faults(&checks)
 }
 
 pub(crate) fn stream_limits(config: &Config) -> StreamLimits {

@@ -1,4 +1,4 @@
-//! Pings over a stream, and checks whether a peer's process is listening.
+//! Pings over a stream.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::dyn_transport::DynTransport;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::open::{destination, open_failed, unexpected};
+use crate::stream::open::unexpected;
 
 pub(super) async fn ask(
     transport: &dyn DynTransport,
@@ -45,15 +45,6 @@ pub(super) async fn ask(
     // Each step has its own timeout, but `within` must bound the whole ping.
     let late = || ExchangeError::Timeout { peer: peer.clone(), timeout: within };
     timeout(within, exchange).await.unwrap_or_else(|_| Err(late()))
-}
-
-pub(super) async fn check_process(
-    transport: &dyn DynTransport,
-    peer: &Peer,
-    within: Duration,
-) -> Result<StreamResponse, ExchangeError> {
-    let checked = transport.check_process(&destination(peer), within).await;
-    checked.map(|()| StreamResponse::Connected).map_err(|error| open_failed(peer, &error))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! Total usage never exceeds the limit plus one message. While others are waiting, the stream that
 //! is over the limit is closed unless it finishes within half of `stream_timeout`.
 
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use memberlist_transport::lock;
@@ -72,31 +72,13 @@ impl StreamMemory {
     /// Returns whether the stream holding `excess` must be closed, because others have waited too
     /// long for memory.
     pub(crate) fn needs_back(&self, excess: &Excess) -> bool {
-        let since = self.waiting().since.map(|since| since.max(excess.since));
+        let since = lock(&self.waiting).since.map(|since| since.max(excess.since));
         since.is_some_and(|since| since.elapsed() >= self.max_excess_time)
     }
 
     /// How often a blocked stream should check [`needs_back`](Self::needs_back).
     pub(crate) fn check_interval(&self) -> Duration {
         self.max_excess_time / 8
-    }
-
-    /// Returns the free part of the limit, in KiB.
-    #[cfg(test)]
-    pub(crate) fn available(&self) -> usize {
-        self.common.available_permits()
-    }
-
-    /// Reserves the whole limit and the right to exceed it.
-    #[cfg(test)]
-    pub(crate) fn take_all(&self) -> [OwnedSemaphorePermit; 2] {
-        let all = u32::try_from(self.available()).unwrap();
-        let common = Arc::clone(&self.common).try_acquire_many_owned(all).unwrap();
-        [common, Arc::clone(&self.excess).try_acquire_owned().unwrap()]
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        lock(&self.waiting)
     }
 }
 
@@ -184,7 +166,7 @@ struct WaitingStream<'a>(&'a StreamMemory);
 
 impl<'a> WaitingStream<'a> {
     fn new(memory: &'a StreamMemory) -> Self {
-        let mut waiting = memory.waiting();
+        let mut waiting = lock(&memory.waiting);
         waiting.streams += 1;
         waiting.since.get_or_insert_with(Instant::now);
         Self(memory)
@@ -193,7 +175,7 @@ impl<'a> WaitingStream<'a> {
 
 impl Drop for WaitingStream<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.0.waiting();
+        let mut waiting = lock(&self.0.waiting);
         waiting.streams -= 1;
         if waiting.streams == 0 {
             waiting.since = None;
@@ -221,6 +203,20 @@ mod tests {
     use crate::stream::context::StreamContext;
     use crate::stream::context::testing::MEMORY_BYTES;
     use crate::stream::error::ChannelError;
+
+    impl StreamMemory {
+        /// Returns the free part of the limit, in KiB.
+        pub(crate) fn available(&self) -> usize {
+            self.common.available_permits()
+        }
+
+        /// Reserves the whole limit and the right to exceed it.
+        pub(crate) fn take_all(&self) -> [OwnedSemaphorePermit; 2] {
+            let all = u32::try_from(self.available()).unwrap();
+            let common = Arc::clone(&self.common).try_acquire_many_owned(all).unwrap();
+            [common, Arc::clone(&self.excess).try_acquire_owned().unwrap()]
+        }
+    }
 
     fn context() -> StreamContext {
         StreamContext::testing("own", Default::default())

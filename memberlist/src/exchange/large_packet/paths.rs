@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hasher;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -111,7 +111,7 @@ impl LargePackets {
 
     /// Returns whether large packets get through to `ip`, or `None` if that needs checking.
     pub(super) fn carries(&self, ip: IpAddr) -> Option<bool> {
-        match self.paths().get(&ip) {
+        match lock(&self.paths).get(&ip) {
             Some(Path::Known { carries, until }) if Instant::now() < *until => Some(*carries),
             _ => None,
         }
@@ -124,7 +124,7 @@ impl LargePackets {
 
     pub(super) fn note_loss(&self, to: &Peer) {
         self.drops.rerouted.add_one();
-        let lost = match self.paths().get(&to.addr.ip()) {
+        let lost = match lock(&self.paths).get(&to.addr.ip()) {
             Some(Path::Unknown { lost }) => lost + 1,
             // Another check settled this path meanwhile.
             Some(Path::Known { until, .. }) if Instant::now() < *until => return,
@@ -142,7 +142,7 @@ impl LargePackets {
     }
 
     fn note(&self, ip: IpAddr, path: Path) {
-        let mut paths = self.paths();
+        let mut paths = lock(&self.paths);
         if paths.len() >= MAX_PATHS && !paths.contains_key(&ip) {
             // Forget everything. Rechecking only costs a few streams.
             paths.clear();
@@ -166,7 +166,7 @@ impl LargePackets {
             return false;
         }
         let digest = digest(packet);
-        let mut arrived = self.arrived();
+        let mut arrived = lock(&self.arrived);
         let is_copy = remove(&mut arrived.over_streams, digest);
         if !is_copy {
             add(&mut arrived.as_packets, digest, MAX_ARRIVED);
@@ -185,21 +185,13 @@ impl LargePackets {
             port.ok_or(StreamError::Malformed("a large packet without the port of its sender"))?;
 
         let digest = digest(&body);
-        let mut arrived = self.arrived();
+        let mut arrived = lock(&self.arrived);
         if remove(&mut arrived.as_packets, digest) {
             return Ok(None);
         }
         add(&mut arrived.over_streams, digest, MAX_OVER_STREAMS);
         let from = Peer { addr: SocketAddr::new(peer.addr.ip(), port), name: peer.name.clone() };
         Ok(Some((from, body.into())))
-    }
-
-    fn arrived(&self) -> MutexGuard<'_, Arrived> {
-        lock(&self.arrived)
-    }
-
-    fn paths(&self) -> MutexGuard<'_, HashMap<IpAddr, Path>> {
-        lock(&self.paths)
     }
 }
 
@@ -308,7 +300,7 @@ mod tests {
         for n in 0..=MAX_PATHS {
             large.note_arrival(ip(n));
         }
-        assert!(large.paths().len() <= MAX_PATHS);
+        assert!(lock(&large.paths).len() <= MAX_PATHS);
         assert_eq!(large.carries(ip(MAX_PATHS)), Some(true));
     }
 }

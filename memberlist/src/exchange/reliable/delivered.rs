@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist_protocol::{NodeId, Peer};
@@ -88,12 +88,12 @@ struct Sources {
 
 impl Delivered {
     pub(super) fn contains(&self, id: MessageId) -> bool {
-        matches!(self.remembered().messages.get(&id), Some(Progress::Delivered))
+        matches!(lock(&self.0).messages.get(&id), Some(Progress::Delivered))
     }
 
     /// Returns `None` if the message was already delivered.
     pub(super) fn begin(&self, id: MessageId, source: Source) -> Option<Delivery> {
-        let mut remembered = self.remembered();
+        let mut remembered = lock(&self.0);
         match remembered.messages.get(&id) {
             Some(Progress::Pending(delivery)) => return Some(Arc::clone(delivery)),
             Some(Progress::Delivered) => return None,
@@ -106,7 +106,7 @@ impl Delivered {
     }
 
     pub(super) fn finish(&self, id: MessageId, source: Source) {
-        let mut remembered = self.remembered();
+        let mut remembered = lock(&self.0);
         remembered.delivered_at = Some(Instant::now());
         match remembered.messages.get_mut(&id) {
             Some(progress) => *progress = Progress::Delivered,
@@ -116,11 +116,7 @@ impl Delivered {
     }
 
     pub(super) fn last_at(&self) -> Option<Instant> {
-        self.remembered().delivered_at
-    }
-
-    fn remembered(&self) -> MutexGuard<'_, Remembered> {
-        lock(&self.0)
+        lock(&self.0).delivered_at
     }
 }
 
