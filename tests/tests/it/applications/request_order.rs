@@ -195,3 +195,30 @@ async fn what_completes_in_arrival_order_completes_on_a_lan() {
 async fn what_completes_in_arrival_order_completes_over_quic_with_wan_delays() {
     assert_all_complete(24..32, true).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_completes_after_a_spike_of_impatient_callers() {
+    let cluster = Cluster::in_memory(1);
+    quic_links::set_round_trip(&cluster, 2 * MS);
+    let nodes = start(&cluster, false, 10).await;
+    let call = |patience| {
+        let caller = nodes[1].clone();
+        let request = async move {
+            caller.request("n0", 100_000_u64.to_be_bytes().to_vec(), 5 * SECOND).await
+        };
+        tokio::spawn(async move { matches!(timeout(patience, request).await, Ok(Ok(_))) })
+    };
+
+    // The handler serves 100 requests a second.
+    for _ in 0..500 {
+        call(300 * MS);
+        sleep(8 * MS).await;
+    }
+    sleep(5 * SECOND).await;
+    let mut calls = Vec::from_iter((0..300).map(|_| call(10 * SECOND)));
+    for _ in 0..600 {
+        calls.push(call(10 * SECOND));
+        sleep(12 * MS).await;
+    }
+    assert_eq!(try_join_all(calls).await.unwrap().into_iter().filter(|is_ok| !is_ok).count(), 0);
+}
