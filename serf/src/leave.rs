@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use memberlist::{LeaveError, Transport};
-use tokio::time::{Instant, timeout};
+use memberlist::{Closed, LeaveError, SeedResult, Transport};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use crate::delegate::now;
 use crate::handle::{Inner, Serf};
 use crate::member::Status;
 use crate::pool::Pool;
+
+const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<T: Transport> Serf<T> {
     /// Leaves the pool gracefully, so that others list this member as left.
@@ -23,12 +25,8 @@ impl<T: Transport> Serf<T> {
     pub async fn leave(&self, time: Duration) -> Result<(), LeaveError> {
         let (node, shared) = (&self.inner.node, &self.inner.shared);
         let began = Instant::now();
-        let mut may_have_pool = false;
-        let (unsent, is_holding) = shared.with(|it| (it.unsent_events(), it.is_holding_events()));
-        if unsent > 0 && (is_holding || !self.has_peers()) {
-            may_have_pool =
-                timeout(time / 2, self.finish_first_join()).await.unwrap_or(Ok(true))?;
-        }
+        let may_have_pool = timeout(time / 2, self.find_receivers()).await.unwrap_or(Ok(true))?;
+        shared.with(Pool::release_events);
 
         let remaining = || (time / 2).saturating_sub(began.elapsed());
         // Events that remain are counted below.
@@ -64,6 +62,21 @@ impl<T: Transport> Serf<T> {
         if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
             self.wait_while(|pool| pool.is_queued(number), Duration::from_secs(5)).await;
         }
+    }
+
+    /// Waits for the first join if our events need it. Returns whether they are waiting for seeds
+    /// other than this member.
+    async fn find_receivers(&self) -> Result<bool, Closed> {
+        let Inner { node, shared, .. } = &*self.inner;
+        while shared.with(|pool| pool.held()) > 0 {
+            sleep(JOIN_CHECK_INTERVAL).await;
+        }
+        while !self.has_peers() && shared.with(|pool| pool.unsent_events()) > 0 {
+            if let Ok(results) = timeout(JOIN_CHECK_INTERVAL, node.seed_results()).await {
+                return Ok(!results?.iter().all(SeedResult::is_own));
+            }
+        }
+        Ok(false)
     }
 
     /// Starts a push/pull if one of our events exceeds a packet, since gossip can't carry it.

@@ -57,8 +57,9 @@ impl<T: Transport> Memberlist<T> {
     /// [merged](Self::wait_for_remote_states) the application state received so far.
     ///
     /// If no seed responds to its first attempt, a lone node retries for another 5 s before it
-    /// counts as the first of its cluster. Without seeds other than itself, it's ready immediately,
-    /// so a seed's host name must resolve to the running members from the start.
+    /// counts as the first of its cluster. If its only seeds are its own advertised or loopback
+    /// address, it's ready immediately, so a seed's host name must resolve to the running members
+    /// from the start.
     ///
     /// Allow more time than `protocol.stream_timeout`, which an attempt on an unresponsive seed can
     /// take. After a crash, the wait lasts until the cluster has released this node's name.

@@ -94,7 +94,10 @@ impl Pool {
                 self.receive_event(raw::UserEvent { coalesce: false, time, name, payload });
             }
         }
-        self.release_events();
+        // Another newcomer's clock tells us nothing.
+        if state.event_time > 1 {
+            self.release_events();
+        }
     }
 
     fn merge_members(&mut self, state: &raw::PushPull, sender: Sender, now: Instant) {

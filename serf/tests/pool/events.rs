@@ -286,14 +286,18 @@ async fn events_from_before_the_first_join_reach_an_old_pool_once() {
     let mut events = Events::of(&late);
 
     let mut config = config(2);
-    config.memberlist.seeds = vec![addr(1).to_string()];
-    config.ignore_old_events = true;
+    // Another newcomer responds first, and one seed never does.
+    let _newcomer = net.start(4, crate::net::config(4)).await;
+    let _silent = net.bind(5);
+    net.0.set_link(addr(1), addr(2), crate::net::delayed(20));
+    config.memberlist.seeds = [1, 4, 5].map(|host| addr(host).to_string()).into();
     let (job, mut own) = net.start_recorded(2, config).await;
     let accepted = (0..1000).filter(|it| job.send_event(&it.to_string(), "").is_ok()).count();
     assert_eq!(accepted, 500);
     job.leave(BOUND).await.unwrap();
     sleep(GOSSIP_TIME).await;
-    assert_eq!([events.names().await.len(), own.names().await.len()], [500, 500]);
+    assert_eq!(events.names().await.len(), 500);
+    assert_eq!(own.names().await.len(), 512 + 500, "the pool's old events, and its own");
 }
 
 #[tokio::test(start_paused = true)]
@@ -310,7 +314,9 @@ async fn a_leave_hands_over_an_event_that_exceeds_a_packet() {
 async fn a_member_whose_seeds_are_down_still_gets_its_own_event() {
     let mut config = config(1);
     config.memberlist.seeds = vec![addr(9).to_string()];
-    let (node, mut events) = Net::new().start_recorded(1, config).await;
+    let net = Net::new();
+    let _silent = net.bind(9);
+    let (node, mut events) = net.start_recorded(1, config).await;
     node.send_event("early", "").unwrap();
     sleep(GOSSIP_TIME).await;
     assert_eq!(events.names().await, ["early"]);
