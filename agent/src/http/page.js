@@ -141,14 +141,14 @@ function show(entry) {
   setText(cells[6], metaOf(member));
 }
 
-// Shares the table's width among the columns, by the length of their longest text.
+// Shares the table's width among the columns, by the estimated pixels of their longest text.
 function sizeColumns() {
   const longest = (field) => order.reduce((most, { member }) => Math.max(most, member[field]?.length ?? 0), 0);
   const { style } = $("members").parentElement;
-  style.setProperty("--name", Math.min(longest("name"), 48) * 1.1 + 5 + "fr");
-  style.setProperty("--state", order.every(({ member }) => member.steady) ? "96px" : "170px");
-  style.setProperty("--addr", longest("addr") + 2 + "fr");
-  style.setProperty("--zone", (longest("zone") && Math.min(longest("zone"), 24) + 3) + "fr");
+  style.setProperty("--name", Math.min(longest("name"), 48) * 9 + 38 + "fr");
+  style.setProperty("--state", order.every(({ member }) => member.steady) ? "92px" : "166px");
+  style.setProperty("--addr", longest("addr") * 8 + 10 + "fr");
+  style.setProperty("--zone", (longest("zone") && Math.min(longest("zone"), 24) * 8 + 12) + "fr");
 }
 
 function showAll() {
