@@ -62,7 +62,7 @@ impl Subscription {
     fn close_gap(&mut self, mut missed: u64) {
         let Some(shared) = self.shared.upgrade() else { return self.push(Event::Missed(missed)) };
         let mut kept = Vec::new();
-        // Events are published under the pool's lock, so none falls between the buffer and the list.
+        // Events are published under the pool's lock, so the buffer ends exactly at the list.
         let members: BTreeMap<_, _> = shared.with(|pool| {
             loop {
                 match self.events.try_recv() {

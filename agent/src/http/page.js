@@ -418,7 +418,7 @@ function everything(state) {
   for (const name of [...members.keys()]) if (!present.has(name)) forget(name);
   state.members.forEach(put);
   counted(state.stats);
-  // A tab gets a snapshot whenever it is shown again, which must not close what the user has opened.
+  // A tab gets a snapshot whenever it is shown again, which must not close open events.
   const labelOf = (button) => button.parentElement.querySelector(".word").textContent + " " + button.textContent;
   const opened = new Set([...$("events").querySelectorAll("[aria-expanded=true]")].map(labelOf));
   $("events").replaceChildren();

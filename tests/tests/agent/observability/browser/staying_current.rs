@@ -1,4 +1,4 @@
-//! The page stays current, or says why not, through suspensions, many viewers and returning members.
+//! The page stays current, or says why not, through suspensions, many viewers and returns.
 
 use std::io::{Read, Write};
 
