@@ -60,7 +60,7 @@ impl Pool {
             || self.queue.own_events().any(|(time, _)| is_at_risk(time))
     }
 
-    pub(crate) fn held(&self) -> usize {
+    fn held(&self) -> usize {
         self.held_events.as_ref().map_or(0, Vec::len)
     }
 

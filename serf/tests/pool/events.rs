@@ -1,9 +1,11 @@
 //! User events.
 
+use std::time::Duration;
+
 use memberlist::LeaveError;
 use memberlist_serf::wire::{Message, UserEvent};
 use memberlist_serf::{Event, SendError, Status};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::net::{
     BOUND, Events, GOSSIP_TIME, Net, Node, addr, config, leave, run_push_pulls, tags, wait_for,
@@ -318,6 +320,73 @@ async fn a_member_whose_seeds_are_down_still_gets_its_own_event() {
     let _silent = net.bind(9);
     let (node, mut events) = net.start_recorded(1, config).await;
     node.send_event("early", "").unwrap();
-    sleep(GOSSIP_TIME).await;
+    node.memberlist().seed_results().await.unwrap();
     assert_eq!(events.names().await, ["early"]);
+}
+
+async fn start_with_seeds(net: &Net, seeds: &[u8]) -> Node {
+    let mut config = config(5);
+    config.memberlist.seeds = seeds.iter().map(|host| addr(*host).to_string()).collect();
+    net.start(5, config).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_first_join_loses_no_event() {
+    let net = Net::new();
+    let all = net.pool::<3>().await;
+    sleep(GOSSIP_TIME).await;
+    send_events(&all[0], 400, 1);
+    sleep(BOUND).await;
+    send_events(&all[0], 400, 1);
+    sleep(BOUND).await;
+    let mut events = Events::of(&all[2]);
+
+    net.0.partition(&[addr(5)], &[addr(1)]);
+    let job = start_with_seeds(&net, &[1]).await;
+    job.send_event("done", "").unwrap();
+    sleep(GOSSIP_TIME).await;
+    net.0.heal();
+    job.leave(BOUND).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    assert_eq!(events.names().await, ["done"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_event_of_a_pool_waits_only_for_the_join() {
+    for (seeds, time) in [(&[1][..], Duration::from_millis(500)), (&[1, 9], GOSSIP_TIME)] {
+        let net = Net::new();
+        let all = net.pool::<3>().await;
+        let mut events = Events::of(&all[0]);
+        let _silent = net.bind(9);
+        let job = start_with_seeds(&net, seeds).await;
+        job.send_event("done", "").unwrap();
+        sleep(time).await;
+        job.shutdown().await;
+        assert_eq!(events.names().await, ["done"], "seeds {seeds:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_waits_for_no_join_that_cannot_come() {
+    let own_seed = start_with_seeds(&Net::new(), &[5]).await;
+    own_seed.send_event("early", "").unwrap();
+    own_seed.leave(Duration::from_secs(1)).await.unwrap();
+
+    let net = Net::new();
+    let _silent = net.bind(9);
+    let stopped = start_with_seeds(&net, &[9]).await;
+    stopped.send_event("early", "").unwrap();
+    stopped.shutdown().await;
+    let began = Instant::now();
+    assert!(matches!(stopped.leave(BOUND).await, Err(LeaveError::Closed(_))));
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_dropped_during_its_first_join_frees_its_address() {
+    let net = Net::new();
+    let _silent = net.bind(9);
+    drop(start_with_seeds(&net, &[9]).await);
+    sleep(Duration::from_millis(100)).await;
+    assert!(net.0.bind(addr(5)).is_ok());
 }
