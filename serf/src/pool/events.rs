@@ -12,13 +12,26 @@ use crate::wire::{self, raw};
 /// that is more than 512 behind their clock.
 const MAX_QUEUED_SPAN: u64 = 500;
 
+/// An event of this member that has no place on the pool's clock yet.
+pub(super) struct OwnEvent {
+    event: raw::UserEvent,
+    /// Whether our own subscribers already have it.
+    is_delivered: bool,
+}
+
+fn to_event(raw::UserEvent { coalesce, time, name, payload }: raw::UserEvent) -> Event {
+    let name = String::from_utf8_lossy(&name).into_owned();
+    Event::User(UserEvent { time, name, payload, coalesce })
+}
+
 impl Pool {
     pub(crate) fn send_event(&mut self, name: &str, payload: Bytes, coalesce: bool) {
         let name = Bytes::copy_from_slice(name.as_bytes());
         let event = raw::UserEvent { coalesce, time: 0, name, payload };
+        let own = OwnEvent { event, is_delivered: false };
         match &mut self.held_events {
-            Some(held) => held.push(event),
-            None => self.publish(event),
+            Some(held) => held.push(own),
+            None => self.publish(own),
         }
     }
 
@@ -38,11 +51,29 @@ impl Pool {
         }
     }
 
-    fn publish(&mut self, mut event: raw::UserEvent) {
+    /// Keeps silent seeds from delaying our events. Until a peer has shown us its clock, only our
+    /// own subscribers get them, because the pool might ignore them as too old.
+    pub(crate) fn stop_waiting_for_seeds(&mut self) {
+        if self.old_events.has_merged_state {
+            return self.release_events();
+        }
+        for (time, own) in (self.event_clock.now()..).zip(self.held_events.iter_mut().flatten()) {
+            if !own.is_delivered {
+                own.is_delivered = true;
+                self.events.push(to_event(raw::UserEvent { time, ..own.event.clone() }));
+            }
+        }
+    }
+
+    fn publish(&mut self, OwnEvent { mut event, is_delivered }: OwnEvent) {
         event.time = self.event_clock.tick();
         let message = wire::encode(&[raw::USER_EVENT], &event);
         self.gossip_as(Kind::OwnEvent(event.time), message);
-        self.receive_event(event);
+        if is_delivered {
+            self.record_event(&event);
+        } else {
+            self.receive_event(event);
+        }
     }
 
     pub(super) fn forward_event(&mut self, time: u64, message: Bytes) {
@@ -90,16 +121,19 @@ impl Pool {
 
     /// Returns whether the event is new.
     pub(super) fn receive_event(&mut self, event: raw::UserEvent) -> bool {
-        self.event_clock.witness(event.time);
-        let raw::UserEvent { coalesce, time, name, payload } = event;
-        let past = raw::PastEvent { name: name.clone(), payload: payload.clone() };
-        let size = |past: &raw::PastEvent| past.name.len() + past.payload.len() + 64;
-        let novelty = self.past_events.add(time, self.event_clock.now(), past, size);
-        let is_new = self.count(novelty);
+        let is_new = self.record_event(&event);
         if is_new {
-            let name = String::from_utf8_lossy(&name).into_owned();
-            self.events.push(Event::User(UserEvent { time, name, payload, coalesce }));
+            self.events.push(to_event(event));
         }
         is_new
+    }
+
+    /// Returns whether the event is new.
+    fn record_event(&mut self, event: &raw::UserEvent) -> bool {
+        self.event_clock.witness(event.time);
+        let past = raw::PastEvent { name: event.name.clone(), payload: event.payload.clone() };
+        let size = |past: &raw::PastEvent| past.name.len() + past.payload.len() + 64;
+        let novelty = self.past_events.add(event.time, self.event_clock.now(), past, size);
+        self.count(novelty)
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct OldEvents {
     /// We restarted from a snapshot and haven't joined a seed yet. That join must deliver the
     /// events that we missed.
     pub(crate) is_catching_up: bool,
-    pub(crate) has_merged_state: bool,
+    pub(super) has_merged_state: bool,
 }
 
 impl OldEvents {

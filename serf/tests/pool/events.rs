@@ -320,8 +320,10 @@ async fn a_member_whose_seeds_are_down_still_gets_its_own_event() {
     let _silent = net.bind(9);
     let (node, mut events) = net.start_recorded(1, config).await;
     node.send_event("early", "").unwrap();
-    node.memberlist().seed_results().await.unwrap();
+    sleep(GOSSIP_TIME).await;
     assert_eq!(events.names().await, ["early"]);
+    sleep(BOUND).await;
+    assert!(events.names().await.is_empty(), "the end of the attempt repeats nothing");
 }
 
 async fn start_with_seeds(net: &Net, seeds: &[u8]) -> Node {
