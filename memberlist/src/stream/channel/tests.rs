@@ -58,6 +58,17 @@ async fn a_failed_request_reports_the_alert_of_the_peer() {
     assert_eq!(error.unwrap_err().to_string(), "certificate rejected");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_reports_that_the_peer_uses_tls() {
+    let tls_alert: &[u8] = &[0x15, 3, 3, 0, 2, 2, 50];
+    let (closed, _) = duplex(64);
+    let stream = tokio::io::join(tls_alert, closed);
+    let context = StreamContext::testing("a", Default::default());
+    let mut channel = Channel::dialled(Box::new(stream), context, Dialect::Native, None);
+    let asked = channel.ask(MessageFrames::user(Dialect::Native, "hello".into())).await;
+    assert!(matches!(asked, Err(ChannelError::Layer(LayerError::OtherTransport))), "{asked:?}");
+}
+
 /// The goodbye of an idle stream is such a byte.
 #[tokio::test(start_paused = true)]
 async fn a_byte_that_arrives_with_a_response_stays_unread() {
