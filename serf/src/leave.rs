@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use memberlist::{Closed, LeaveError, SeedResult, Transport};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use crate::delegate::now;
@@ -68,11 +68,13 @@ impl<T: Transport> Serf<T> {
     /// other than this member.
     async fn find_receivers(&self) -> Result<bool, Closed> {
         let Inner { node, shared, .. } = &*self.inner;
-        while shared.with(|pool| pool.unsent_events()) > 0
-            && (!self.has_peers() || shared.with(|pool| pool.is_holding_events()))
-        {
+        while shared.with(|pool| pool.is_holding_events() && pool.unsent_events() > 0) {
+            // This fails after a shutdown, which releases no events.
+            node.wait_for_remote_states().await?;
+            sleep(JOIN_CHECK_INTERVAL).await;
+        }
+        while !self.has_peers() && shared.with(|pool| pool.unsent_events()) > 0 {
             if let Ok(results) = timeout(JOIN_CHECK_INTERVAL, node.seed_results()).await {
-                node.wait_for_remote_states().await?;
                 return Ok(!results?.iter().all(SeedResult::is_own));
             }
         }

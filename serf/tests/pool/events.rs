@@ -392,3 +392,36 @@ async fn a_member_that_is_dropped_during_its_first_join_frees_its_address() {
     sleep(Duration::from_millis(100)).await;
     assert!(net.0.bind(addr(5)).is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_event_waits_for_a_join_that_follows_a_refused_seed() {
+    let net = Net::new();
+    let [first, _second] = net.pool().await;
+    send_events(&first, 5, 1);
+    let mut late = config(3);
+    late.ignore_old_events = true;
+    let late = net.join(3, late, 1).await;
+    let mut events = Events::of(&late);
+
+    let job = start_with_seeds(&net, &[9]).await;
+    job.memberlist().seed_results().await.unwrap();
+    job.send_event("done", "").unwrap();
+    job.join(addr(1)).await.unwrap();
+    job.leave(BOUND).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    assert_eq!(events.names().await, ["done"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_join_ends_the_wait_for_a_silent_seed() {
+    let net = Net::new();
+    let all = net.pool::<3>().await;
+    let mut events = Events::of(&all[0]);
+    let _silent = net.bind(9);
+    let job = start_with_seeds(&net, &[9]).await;
+    job.join(addr(1)).await.unwrap();
+    job.send_event("done", "").unwrap();
+    sleep(Duration::from_millis(500)).await;
+    job.shutdown().await;
+    assert_eq!(events.names().await, ["done"]);
+}
