@@ -45,7 +45,13 @@ function span(seconds) {
   if (s < 60) return Math.floor(s) + " s";
   if (s < 3600) return Math.floor(s / 60) + " min";
   if (s < 172800) return (s / 3600).toFixed(1) + " h";
-  return (s / 86400).toFixed(1) + " d";
+  const days = s / 86400;
+  return days.toFixed(days < 99 ? 1 : 0) + " d";
+}
+
+// Like `span`, drops the decimals of large values, so that they fit their column.
+function roundTrip(ms) {
+  return ms < 1000 ? ms.toFixed(ms < 10 ? 2 : 0) + " ms" : (ms / 1000).toFixed(1) + " s";
 }
 
 function short(n) {
@@ -133,7 +139,7 @@ function show(entry) {
   entry.steadiness.hidden = member.steady;
   setText(cells[2], span((performance.now() - entry.since) / 1000));
   setText(cells[3], member.addr);
-  const rtt = entry.rtt !== undefined && member.state === "alive" ? entry.rtt.toFixed(2) + " ms" : "";
+  const rtt = entry.rtt !== undefined && member.state === "alive" ? roundTrip(entry.rtt) : "";
   setText(cells[4], member.name === own ? "this node" : rtt);
   cells[4].classList.toggle("dim", member.name === own);
   setText(cells[5], member.zone || "");

@@ -9,6 +9,7 @@ use std::thread;
 
 use memberlist_tests::process::BOUND;
 use memberlist_tests::program::KEY;
+use serde_json::{Value, json};
 
 use super::devtools::{Browser, browser};
 use super::http::start;
@@ -115,7 +116,7 @@ fn the_page_reports_a_suspended_agent_and_one_that_has_left() {
     page.until("the notice", &notice_has("The last update was at"));
     page.screenshot("suspended", (390, 400), "light");
     let top = "scrollTo(0, 500); [scrollY > 0, document.getElementById('notice').getBoundingClientRect().top]";
-    assert_eq!(page.eval(top), serde_json::json!([true, 0]));
+    assert_eq!(page.eval(top), json!([true, 0]));
 
     a.signal("CONT");
     page.until("the recovery", &format!("{IS_LIVE} && !{HAS_NOTICE}"));
@@ -219,6 +220,45 @@ fn rows_have_two_lines_and_show_everything_when_opened() {
 
 #[test]
 #[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn long_round_trips_and_ages_and_all_states_fit_their_columns() {
+    let (a, http) = start("a", &[]);
+    let _b = start("b", &["--join", &a.addr]);
+    let mut page = open(&http);
+    page.until("b alive", &is("b", "alive"));
+    page.eval("document.body.style.fontFamily = 'DejaVu Sans'");
+    page.screenshot("columns", (768, 900), "light");
+
+    // One expression sets and measures the row, so no update from the agent can come between.
+    let mut shown = |member: Value, rtt_ms: f64| {
+        let cells = page.eval(&format!(
+            "(() => {{ const entry = members.get('b'); entry.rtt = {rtt_ms}; \
+             put({{ ...entry.member, ...{member} }}); showAll(); \
+             return [...entry.row.cells].map((it) => \
+             it.scrollWidth > it.clientWidth ? 'cut off: ' + it.innerText : it.innerText) }})()"
+        ));
+        assert!(!cells.to_string().contains("cut off"), "{cells}");
+        cells
+    };
+    for (rtt_ms, text) in
+        [(0.256, "0.26 ms"), (150.2, "150 ms"), (999.99, "1000 ms"), (12_340.0, "12.3 s")]
+    {
+        assert_eq!(shown(json!({ "state": "alive" }), rtt_ms)[4], text);
+    }
+    for (seconds, text) in
+        [(3590, "59 min"), (172_000, "47.8 h"), (98 * 86_400, "98.0 d"), (1234 * 86_400, "1234 d")]
+    {
+        assert_eq!(shown(json!({ "since_seconds": seconds }), 1.0)[2], text);
+    }
+    for state in ["alive", "suspect", "dead", "left"] {
+        for steady in [true, false] {
+            let cells = shown(json!({ "state": state, "steady": steady }), 1.0);
+            assert!(cells[1].as_str().unwrap().contains(state), "{cells}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
 fn a_troubled_member_is_easy_to_find_and_to_explain() {
     let (mut a, http) = start("a", &["--key", KEY, "--meta", "left\u{202e}right"]);
     let (z, _) = start("z", &["--key", KEY, "--join", &a.addr]);
@@ -239,11 +279,11 @@ fn a_troubled_member_is_easy_to_find_and_to_explain() {
     page.until("z dead", &is("z", "dead"));
     let shown =
         "[...document.querySelectorAll('tr.member:not([hidden])')].map((row) => row.dataset.name)";
-    assert_eq!(page.eval(shown), serde_json::json!(["z", "a"]));
+    assert_eq!(page.eval(shown), json!(["z", "a"]));
     assert_eq!(page.eval(&format!("{}.cells[4].innerText", row("z"))), "");
     page.click("document.getElementById('filter')");
-    page.call("Input.insertText", &serde_json::json!({ "text": "A" }));
-    assert_eq!(page.eval(shown), serde_json::json!(["a"]));
+    page.call("Input.insertText", &json!({ "text": "A" }));
+    assert_eq!(page.eval(shown), json!(["a"]));
 
     page.until("z forgotten", &has_event("forgotten z"));
     page.click("document.querySelector('#events .dead ~ button')");
@@ -275,7 +315,7 @@ fn members_are_shown_and_explained(page: &mut Browser) {
     for name in ["a", "b"] {
         page.until(&format!("{name} alive"), &is(name, "alive"));
     }
-    page.until("the round trip", &format!("/\\d ms$/.test({}.cells[4].innerText)", row("b")));
+    page.until("the round trip", &format!("/\\d m?s$/.test({}.cells[4].innerText)", row("b")));
     assert_eq!(page.eval(&format!("{}.cells[6].innerText", row("b"))), "zone=west rack=3");
 
     page.click(&row("b"));
