@@ -33,12 +33,16 @@ impl Pool {
             Some(held) => held.push(own),
             None => self.publish(own),
         }
+        if !self.is_waiting_for_seeds {
+            self.deliver_held_events();
+        }
     }
 
     /// Holds our events until the first join has told us the pool's clock, since members ignore
     /// times from before their own join or window.
     pub(crate) fn hold_events(&mut self) {
         self.held_events = Some(Vec::new());
+        self.is_waiting_for_seeds = true;
     }
 
     pub(crate) fn is_holding_events(&self) -> bool {
@@ -51,12 +55,17 @@ impl Pool {
         }
     }
 
-    /// Keeps silent seeds from delaying our events. Until a peer has shown us its clock, only our
+    /// Keeps absent seeds from delaying our events. Until a peer has shown us its clock, only our
     /// own subscribers get them, because the pool might ignore them as too old.
     pub(crate) fn stop_waiting_for_seeds(&mut self) {
+        self.is_waiting_for_seeds = false;
         if self.old_events.has_merged_state {
-            return self.release_events();
+            self.release_events();
         }
+        self.deliver_held_events();
+    }
+
+    fn deliver_held_events(&mut self) {
         for (time, own) in (self.event_clock.now()..).zip(self.held_events.iter_mut().flatten()) {
             if !own.is_delivered {
                 own.is_delivered = true;

@@ -94,8 +94,8 @@ impl Pool {
                 self.receive_event(raw::UserEvent { coalesce: false, time, name, payload });
             }
         }
-        // Another newcomer's clock tells us nothing.
-        if state.event_time > 1 {
+        // Another newcomer's clock tells us nothing, so it only counts if no seed is expected.
+        if state.event_time > 1 || !self.is_waiting_for_seeds {
             self.release_events();
         }
     }

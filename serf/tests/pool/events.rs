@@ -425,3 +425,48 @@ async fn a_join_ends_the_wait_for_a_silent_seed() {
     job.shutdown().await;
     assert_eq!(events.names().await, ["done"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_founder_of_a_pool_sends_events_as_soon_as_it_has_a_peer() {
+    for is_sent_alone in [false, true] {
+        let net = Net::new();
+        let founder = start_with_seeds(&net, &[5, 9]).await;
+        let mut own = Events::of(&founder);
+        founder.memberlist().seed_results().await.unwrap();
+        if is_sent_alone {
+            founder.send_event("done", "").unwrap();
+            sleep(Duration::from_millis(10)).await;
+            assert_eq!(own.names().await, ["done"]);
+        }
+
+        let (peer, mut events) = net.start_recorded(2, config(2)).await;
+        peer.join(addr(5)).await.unwrap();
+        if !is_sent_alone {
+            founder.send_event("done", "").unwrap();
+        }
+        sleep(Duration::from_millis(500)).await;
+        founder.shutdown().await;
+        assert_eq!(events.names().await, ["done"], "sent alone: {is_sent_alone}");
+        assert_eq!(own.names().await.len(), usize::from(!is_sent_alone));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_joins_itself_still_waits_for_the_clock_of_its_pool() {
+    let net = Net::new();
+    let [first, _second] = net.pool().await;
+    send_events(&first, 5, 1);
+    let mut late = config(3);
+    late.ignore_old_events = true;
+    let late = net.join(3, late, 1).await;
+    let mut events = Events::of(&late);
+
+    net.0.partition(&[addr(5)], &[addr(1)]);
+    let job = start_with_seeds(&net, &[1]).await;
+    job.send_event("done", "").unwrap();
+    job.join(addr(5)).await.unwrap();
+    net.0.heal();
+    job.leave(BOUND).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    assert_eq!(events.names().await, ["done"]);
+}
