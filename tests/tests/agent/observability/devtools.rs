@@ -143,18 +143,34 @@ impl Browser {
         }
     }
 
-    /// Clicks on the centre of an element.
+    /// Clicks on the centre of an element, once.
+    ///
+    /// An update of the page can move the element while we aim, so a click that misses is kept from
+    /// the page and repeated.
     pub(crate) fn click(&mut self, element: &str) {
-        let script = format!(
+        let aim = format!(
             "(() => {{ const element = {element}; element.scrollIntoView({{ block: 'center' }}); \
+             window.isHit = false; \
+             document.addEventListener('click', (click) => {{ \
+                 window.isHit = element.contains(click.target); \
+                 if (!window.isHit) click.stopImmediatePropagation(); \
+             }}, {{ capture: true, once: true }}); \
              const box = element.getBoundingClientRect(); \
              return [box.x + box.width / 2, box.y + box.height / 2]; }})()"
         );
-        let at = self.eval(&script);
-        for kind in ["mousePressed", "mouseReleased"] {
-            let event =
-                json!({ "type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1 });
-            self.call("Input.dispatchMouseEvent", &event);
+        let deadline = Instant::now() + BOUND;
+        loop {
+            let at = self.eval(&aim);
+            for kind in ["mousePressed", "mouseReleased"] {
+                let event = json!({
+                    "type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1
+                });
+                self.call("Input.dispatchMouseEvent", &event);
+            }
+            if self.eval("window.isHit") == true {
+                return;
+            }
+            assert!(Instant::now() < deadline, "no click reaches {element}");
         }
     }
 

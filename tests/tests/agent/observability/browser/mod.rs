@@ -310,6 +310,19 @@ fn a_member_that_was_forced_to_leave_is_shown_as_left() {
     page.until("the count", "document.getElementById('count-left').innerText === '1'");
 }
 
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn a_click_of_these_tests_follows_an_element_that_moves() {
+    let (_a, http) = start("a", &[]);
+    let mut page = open(&http);
+    page.eval(
+        "addEventListener('mousedown', () => document.body.style.paddingTop = '200px'); \
+         window.clicked = []; addEventListener('click', (it) => clicked.push(it.target.id))",
+    );
+    page.click("document.getElementById('filter')");
+    assert_eq!(page.eval("clicked"), json!(["filter"]));
+}
+
 fn members_are_shown_and_explained(page: &mut Browser) {
     page.until("the node's name", "document.querySelector('h1').innerText === 'a'");
     for name in ["a", "b"] {
