@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
+use crate::cluster::any_port;
 use crate::process::{know_each_other, names};
 
 /// A key in base64.
@@ -74,10 +75,10 @@ pub fn run_to_end(args: &[&str]) -> Output {
 pub use crate::process::Process as Agent;
 
 impl Agent {
-    /// Starts an agent at a free port on loopback, with further flags.
+    /// Starts an agent at a free port of the test's loopback address, with further flags.
     pub fn start(name: &'static str, more: &[&str]) -> Self {
         let mut command = Command::new(program());
-        command.args(["--name", name, "--bind", "127.0.0.1:0", "--json"]).args(more);
+        command.args(["--name", name, "--bind", &any_port(), "--json"]).args(more);
         command.env_remove("RUST_LOG");
         Self::spawn(name, command)
     }

@@ -204,9 +204,9 @@ pub async fn start_net(net: NetConfig, mut builder: Builder) -> TestNode {
     Cluster::at(Setup::Net, Ipv4Addr::LOCALHOST.into()).start_over(transport, builder).await
 }
 
-/// Returns the default settings of UDP and TCP at a free port of 127.0.0.1.
+/// Returns the default settings of UDP and TCP at a free port of this test's loopback address.
 pub fn localhost() -> NetConfig {
-    NetConfig::new((Ipv4Addr::LOCALHOST, 0).into())
+    NetConfig::new(any_port().parse().unwrap())
 }
 
 /// Raises the soft limit of file descriptors, because the clusters of all tests share one process.
@@ -250,6 +250,14 @@ pub fn quick(name: &str) -> Config {
     // The preset's timeout of one second is too short while tests run in parallel on few cores.
     protocol.stream_timeout = Duration::from_secs(5);
     config
+}
+
+/// Returns an address with port 0, at an [`own_loopback`] address that only this test uses.
+pub fn any_port() -> String {
+    thread_local! {
+        static OWN: IpAddr = own_loopback();
+    }
+    OWN.with(|ip| SocketAddr::new(*ip, 0).to_string())
 }
 
 /// Returns a loopback address that no other cluster uses.

@@ -6,6 +6,7 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, know_each_other, names};
 use memberlist_tests::program::{Agent, KEY, TempDir, program};
 use serde_json::Value;
@@ -13,7 +14,7 @@ use serde_json::Value;
 /// Starts an agent that keeps its socket in this directory.
 pub(crate) fn start(dir: &TempDir, name: &'static str, more: &[&str]) -> Agent {
     let mut command = Command::new(program());
-    command.args(["--name", name, "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
+    command.args(["--name", name, "--bind", &any_port(), "--preset", "local", "--json"]);
     command.args(more).env("XDG_RUNTIME_DIR", dir.file(""));
     Agent::spawn(name, command)
 }
@@ -101,7 +102,7 @@ fn a_given_socket_path_is_used_once() {
     let start = |name, path: &str| start(&dir, name, &["--socket", path]);
     let a = start("a", &path);
     assert_eq!(json(&ask(&dir, &["info", "--json", "--socket", &path]))["name"], "a");
-    let flags = ["--name", "b", "--bind", "127.0.0.1:0", "--socket"];
+    let flags = ["--name", "b", "--bind", &any_port(), "--socket"];
     for (path, reason) in [(&path, "another agent uses this socket"), (&file, "another file")] {
         let refused = ask(&dir, &[&flags[..], &[path]].concat());
         assert_eq!(refused.status.code(), Some(1));
@@ -220,7 +221,7 @@ fn no_key_is_sent_to_the_socket_of_another_user() {
         command.uid(user).args(args).args(["--socket", &path, "--json"]);
         command
     };
-    let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--key", KEY];
+    let flags = ["--name", "a", "--bind", &any_port(), "--key", KEY];
     let _a = Agent::spawn("a", run_as(OWNER, &flags));
     set_mode(&path, 0o666);
     let install = |user| run_as(user, &["keys", "install", KEY]).output().unwrap();
@@ -254,7 +255,7 @@ fn the_socket_of_the_service_manager_may_be_abstract() {
 fn assert_notifies(manager: &UnixDatagram, path: &str) {
     manager.set_read_timeout(Some(BOUND)).unwrap();
     let mut command = Command::new(program());
-    command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]).env("NOTIFY_SOCKET", path);
+    command.args(["--name", "a", "--bind", &any_port(), "--json"]).env("NOTIFY_SOCKET", path);
     let a = Agent::spawn("a", command);
     let next = || {
         let mut buf = [0; 999];
@@ -277,7 +278,7 @@ fn a_busy_service_manager_gets_the_status_later_and_does_not_block_a_stop() {
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(BOUND)).unwrap();
     let mut command = Command::new(program());
-    command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]).env("NOTIFY_SOCKET", &path);
+    command.args(["--name", "a", "--bind", &any_port(), "--json"]).env("NOTIFY_SOCKET", &path);
     command.env("RUST_LOG", "agent=debug");
     let mut a = Agent::spawn("a", command);
     manager.recv(&mut [0; 999]).unwrap();
@@ -347,7 +348,7 @@ fn long_names_have_a_socket_in_a_long_directory() {
         "Alices-MacBook-Pro-of-the-second-floor.one",
         "Alices-MacBook-Pro-of-the-second-floor.two",
     ];
-    let start = |name| Agent::spawn(name, in_runtime(&["--name", name, "--bind", "127.0.0.1:0"]));
+    let start = |name| Agent::spawn(name, in_runtime(&["--name", name, "--bind", &any_port()]));
     let _agents = names.map(start);
     for name in names {
         let info = in_runtime(&["info", "--agent", name]).output().unwrap();
@@ -365,11 +366,11 @@ fn the_longest_path_of_a_socket_works_and_a_longer_one_is_reported() {
     assert_eq!(json(&ask(&dir, &["info", "--json", "--socket", &socket]))["name"], "a");
 
     let too_long = format!("{runtime}/ab.sock");
-    let failed = ask(&dir, &["--name", "b", "--bind", "127.0.0.1:0", "--socket", &too_long]);
+    let failed = ask(&dir, &["--name", "b", "--bind", &any_port(), "--socket", &too_long]);
     assert!(String::from_utf8_lossy(&failed.stderr).contains("too long"), "{failed:?}");
 
     let mut command = Command::new(program());
-    command.args(["--name", "c", "--bind", "127.0.0.1:0", "--json"]);
+    command.args(["--name", "c", "--bind", &any_port(), "--json"]);
     command.env("XDG_RUNTIME_DIR", &runtime).env_remove("RUST_LOG");
     let without_socket = Agent::spawn("c", command);
     let warning = without_socket.log.as_ref().unwrap().recv_timeout(BOUND).unwrap();

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Instant;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, KEY, TempDir, cluster_with, program, run_to_end};
 
@@ -141,7 +142,7 @@ fn a_changed_key_that_the_keyring_file_would_override_is_refused() {
 
     // Listing the new key next to the old one doesn't install it either.
     drop(Agent::start("a", &["--keyring", &ring, "--key", &unknown, "--key", KEY]));
-    let output = run_to_end(&["--bind", "127.0.0.1:0", "--keyring", &ring, "--key", &unknown]);
+    let output = run_to_end(&["--bind", &any_port(), "--keyring", &ring, "--key", &unknown]);
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{error}");
     assert!(error.contains("delete that file") && error.contains("stolen_key.md"), "{error}");

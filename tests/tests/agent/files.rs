@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::program::{KEY, TempDir, run_to_end};
 
 const TOML: &str = "name = \"a\"\n[agent]\nbind = \"127.0.0.1:0\"\n";
@@ -58,7 +59,7 @@ fn an_empty_settings_file_is_called_empty() {
     }
     // An empty TOML file is valid, so it does no harm if the flags are complete.
     let file = dir.file("a.toml");
-    let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--print-config"];
+    let flags = ["--name", "a", "--bind", &any_port(), "--print-config"];
     let output = run_to_end(&[&["--config", &file][..], &flags].concat());
     assert_eq!(output.status.code(), Some(0), "{output:?}");
 }
@@ -66,7 +67,7 @@ fn an_empty_settings_file_is_called_empty() {
 #[test]
 fn files_in_utf_16_get_advice() {
     let dir = TempDir::new("utf-16");
-    let node = ["--name", "a", "--bind", "127.0.0.1:0"];
+    let node = ["--name", "a", "--bind", &any_port()];
     for (name, content) in [("a.toml", TOML), ("a.json", JSON), ("a.conf", JSON)] {
         let file = dir.file(name);
         let reported = refusal(&file, utf_16(content), &["--config", &file]);
@@ -109,7 +110,7 @@ fn invalid_entries_of_lists_are_named() {
     }
 
     let keyring = dir.file("keyring");
-    let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &keyring];
+    let flags = ["--name", "a", "--bind", &any_port(), "--keyring", &keyring];
     let reported = refusal(&keyring, format!("[\"{KEY}\", \"\"]"), &flags);
     assert!(reported.contains("key 2: "), "{reported}");
     let reported = refusal(&keyring, KEY, &flags);

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStderr, Command, Stdio};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{events, wait_for_end};
 use memberlist_tests::program::{Agent, KEY, TempDir, program};
 use serde_json::Value;
@@ -22,7 +23,7 @@ fn logged(log: &mut BufReader<ChildStderr>, text: &str) -> String {
 fn an_agent_whose_output_is_full_stays_a_member() {
     let mut a = Agent::start("a", &["--preset", "local"]);
     let mut b = Command::new(program())
-        .args(["--name", "b", "--bind", "127.0.0.1:0", "--preset", "local", "--join", &a.addr])
+        .args(["--name", "b", "--bind", &any_port(), "--preset", "local", "--join", &a.addr])
         .env_remove("RUST_LOG")
         .stdin(Stdio::piped())
         .stdout(File::options().write(true).open("/dev/full").unwrap())
@@ -60,7 +61,7 @@ fn start_on_small_disk(disk: &str, script: &str, command: &str) -> Option<Child>
         .args(unshare)
         .args(["sh", "-c", &start, disk])
         .arg(program())
-        .args([command, "--name", "a", "--bind", "127.0.0.1:0", "--json"])
+        .args([command, "--name", "a", "--bind", &any_port(), "--json"])
         .env_remove("RUST_LOG")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

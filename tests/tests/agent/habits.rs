@@ -1,5 +1,6 @@
 //! The conventions that operators expect of a command line program.
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::program::{Agent, cluster, run_to_end};
 
 fn help(args: &[&str]) -> String {
@@ -30,7 +31,8 @@ fn an_address_without_a_port_gets_the_default_one() {
         let settings = help(&["run", "--name", "a", "--bind", flag, "--print-config"]);
         assert!(settings.contains(&format!("bind = \"{address}\"")), "{settings}");
     }
-    let mut a = Agent::start("a", &["--advertise", "127.0.0.1"]);
+    let ip = any_port().replace(":0", "");
+    let mut a = Agent::start("a", &["--advertise", &ip]);
     let info = a.ask("info", "info");
     assert_eq!(info["advertise"], info["addr"]);
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::program::{Agent, TempDir, program, run_to_end};
 
 use crate::keys::{fingerprint, keygen};
@@ -102,7 +103,7 @@ fn wrong_uses_of_the_join_key_are_rejected_without_showing_it() {
         (&["serf", "--join-key-file", &path], "--join-key-file needs the native"),
     ];
     for (flags, says) in cases {
-        let output = run_to_end(&[flags, &["--name", "a", "--bind", "127.0.0.1:0"]].concat());
+        let output = run_to_end(&[flags, &["--name", "a", "--bind", &any_port()]].concat());
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && error.contains(says), "{flags:?}: {error}");
         assert!(!error.contains(&key), "{error}");
@@ -125,7 +126,7 @@ fn a_keyring_that_is_mounted_as_a_single_file_fails_only_with_a_schedule() {
     }
 
     for (more, starts) in [(&[][..], true), (&["--rotate-every", "30d"], false)] {
-        let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &path];
+        let flags = ["--name", "a", "--bind", &any_port(), "--keyring", &path];
         let mut command = mounted(r#"echo quit | "$@""#);
         let output = command.arg(program()).args(flags).args(more).output().unwrap();
         let log = String::from_utf8(output.stderr).unwrap();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::names;
 use memberlist_tests::program::{Agent, TempDir, cluster, cluster_with, program, run_to_end};
 use serde_json::{Value, json};
@@ -147,13 +148,13 @@ fn a_keyring_file_is_created_and_updated() {
     // The error about an invalid file does not contain the file's keys.
     let bad = dir.file("bad.json");
     fs::write(&bad, format!("[{key:?}, \"{}\"]", &key[1..])).unwrap();
-    let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &bad]);
+    let output = run_to_end(&["--name", "a", "--bind", &any_port(), "--keyring", &bad]);
     let reported = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2), "{reported}");
     assert!(reported.contains("key 2: ") && !reported.contains(&key[8..24]), "{reported}");
     for (text, hint) in [(key.as_str(), r#"["KEY"]"#), ("[]", "has no keys")] {
         fs::write(&bad, text).unwrap();
-        let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &bad]);
+        let output = run_to_end(&["--name", "a", "--bind", &any_port(), "--keyring", &bad]);
         let reported = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(reported.contains(hint) && !reported.contains(&key[8..24]), "{reported}");
     }
@@ -267,7 +268,7 @@ fn a_named_pipe_is_no_keyring() {
     let dir = TempDir::new("key-pipe");
     let pipe = dir.file("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &pipe]);
+    let output = run_to_end(&["--name", "a", "--bind", &any_port(), "--keyring", &pipe]);
     assert!(!output.status.success());
     assert!(String::from_utf8_lossy(&output.stderr).contains("not a regular file"), "{output:?}");
 }
@@ -282,7 +283,7 @@ fn a_key_with_half_of_its_messages_causes_a_warning() {
     )
     .unwrap();
     let mut agent = Command::new(program())
-        .args(["--name", "a", "--bind", "127.0.0.1:0", "--key", &key, "--keyring", &file])
+        .args(["--name", "a", "--bind", &any_port(), "--key", &key, "--keyring", &file])
         .env_remove("RUST_LOG")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

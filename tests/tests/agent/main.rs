@@ -43,6 +43,7 @@ use std::io::{Read, Write};
 use std::net::UdpSocket;
 use std::process::{Command, Stdio};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, events, names, wait_for_end};
 use memberlist_tests::program::{Agent, CUT_KEY, KEY, cluster, program, run_to_end};
 use serde_json::Value;
@@ -197,7 +198,7 @@ fn invalid_flags_are_rejected_with_one_line() {
     let long = "n".repeat(256);
     let meta = "m".repeat(513);
     let name = ["--name", "a"];
-    let bind = ["--bind", "127.0.0.1:0"];
+    let bind = ["--bind", &any_port()];
     let label = "l".repeat(256);
     let quic = ["--transport", "quic"];
     let files = ["--tls-cert", "no such.pem", "--tls-key", "b", "--tls-ca", "c"];
@@ -394,7 +395,7 @@ fn the_agent_keeps_running_after_the_end_of_its_input() {
 
 #[test]
 fn the_first_line_shows_tags() {
-    let flags = ["--bind", "127.0.0.1:0", "--tag", "role=cache", "--tag", "lang=rust"];
+    let flags = ["--bind", &any_port(), "--tag", "role=cache", "--tag", "lang=rust"];
     let mut child = Command::new(program())
         .args(["--name", "a"])
         .args(flags)
@@ -415,7 +416,7 @@ fn the_text_output_is_readable_and_has_no_control_characters() {
     let mut a = Agent::start("alpha", &["--preset", "local", "--meta", "steer\u{1b}[2J"]);
     // The WAN preset gives the only ping 3 s.
     let mut child = Command::new(program())
-        .args(["--name", "b", "--bind", "127.0.0.1:0", "--preset", "wan", "--join", &a.addr])
+        .args(["--name", "b", "--bind", &any_port(), "--preset", "wan", "--join", &a.addr])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

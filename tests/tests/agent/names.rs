@@ -13,6 +13,7 @@ use std::thread;
 use hickory_proto::op::Message;
 use hickory_proto::rr::rdata::{A, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::namespaces::Namespaces;
@@ -50,7 +51,7 @@ fn start_with_files_in(dir: &TempDir, flags: &[&str]) -> Agent {
     let mount = r#"mount --bind "$1" /etc/hosts && mount --bind "$2" /etc/resolv.conf && shift 2 && exec "$@""#;
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", mount, "sh", &hosts, &servers]).arg(program());
-    command.args(["--name", "node", "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
+    command.args(["--name", "node", "--bind", &any_port(), "--preset", "local", "--json"]);
     command.args(flags);
     Agent::spawn("node", command)
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, know_each_other};
 use memberlist_tests::program::{Agent, TempDir, cluster_with, program};
 use serde_json::Value;
@@ -72,7 +73,7 @@ fn a_node_behind_nat_stays_a_member() {
 fn a_seed_with_few_file_descriptors_closes_unused_connections() {
     let mut limited = Command::new("sh");
     limited.args(["-c", r#"ulimit -n 96 && exec "$@""#, "sh"]).arg(program());
-    limited.args(["--name", "a", "--json", "--transport", "tcp", "--bind", "127.0.0.1:0"]);
+    limited.args(["--name", "a", "--json", "--transport", "tcp", "--bind", &any_port()]);
     let (mut a, ready) = Agent::spawn_with("a", limited);
     let addr = ready["addr"].as_str().unwrap();
     let connect = |port: u16| {

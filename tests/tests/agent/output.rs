@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, wait_for_end};
 use memberlist_tests::program::{Agent, program};
 
@@ -17,7 +18,7 @@ pub(crate) fn log_of(child: &mut Child) -> BufReader<ChildStderr> {
 #[test]
 fn a_closed_output_stops_the_agent_with_a_reason() {
     let mut child = Command::new(program())
-        .args(["--name", "a", "--bind", "127.0.0.1:0", "--preset", "local"])
+        .args(["--name", "a", "--bind", &any_port(), "--preset", "local"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -49,7 +50,7 @@ fn member_with_blocked_log(seed: &mut Agent) -> (Agent, UnixStream) {
     log.set_nonblocking(false).unwrap();
 
     let mut command = Command::new(program());
-    command.args(["--name=a", "--bind=127.0.0.1:0", "--json", "--join", &seed.addr]);
+    command.args(["--name=a", "--bind", &any_port(), "--json", "--join", &seed.addr]);
     command.env("RUST_LOG", "info");
     let agent = Agent::spawn_with_log("a", command, OwnedFd::from(log).into());
     seed.event_of("join", "a");

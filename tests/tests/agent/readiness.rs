@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, KEY, TempDir, program};
 
@@ -40,7 +41,7 @@ fn a_member_is_ready_while_it_still_waits_for_a_silent_seed() {
     std::fs::write(dir.file("a.toml"), format!("seeds = {seeds:?}\n{timeouts}")).unwrap();
 
     let mut command = Command::new(program());
-    command.args(["--name=a", "--bind=127.0.0.1:0", "--http=127.0.0.1:0", "--json"]);
+    command.args(["--name=a", "--bind", &any_port(), "--http=127.0.0.1:0", "--json"]);
     command.args(["--config", &dir.file("a.toml")]).env("NOTIFY_SOCKET", dir.file("notify"));
     let (_agent, ready) = Agent::spawn_with("a", command);
 

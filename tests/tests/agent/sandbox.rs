@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::program::{Agent, KEY, TempDir, program};
 
 /// A library that refuses all options of TCP.
@@ -61,7 +62,7 @@ fn a_key_change_makes_no_needless_change_of_the_owner() {
             Command::new("cp").arg(program()).arg(dir.file("agent")).status().unwrap().success()
         );
         let mut command = Command::new(dir.file("agent"));
-        command.args(["--name=a", "--bind=127.0.0.1:0", "--json", "--keyring", &keyring]);
+        command.args(["--name=a", "--bind", &any_port(), "--json", "--keyring", &keyring]);
         command.args(["--socket", &dir.file("socket")]);
         command.env("LD_PRELOAD", compile(&dir, NO_FCHOWN)).uid(SERVICE).gid(SERVICE);
 
@@ -97,7 +98,8 @@ fn a_missing_socket_option_prevents_no_join() {
             command.args([
                 "--name",
                 name,
-                "--bind=127.0.0.1:0",
+                "--bind",
+                &any_port(),
                 "--json",
                 "--transport",
                 transport,

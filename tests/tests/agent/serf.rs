@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use memberlist::{Builder, Bytes, Config, Delegate, WireFormat};
-use memberlist_tests::cluster::{localhost, start_net};
+use memberlist_tests::cluster::{any_port, localhost, start_net};
 use memberlist_tests::process::{BOUND, know_each_other};
 use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 
@@ -27,7 +27,7 @@ impl Delegate for Serf {
 #[tokio::test]
 async fn messages_of_serf_go_to_the_log_without_their_content() {
     let mut command = Command::new(program());
-    command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json", "--wire", "hashicorp"]);
+    command.args(["--name", "a", "--bind", &any_port(), "--json", "--wire", "hashicorp"]);
     command.env("RUST_LOG", "agent=debug");
     let mut a = Agent::spawn("a", command);
 
@@ -51,7 +51,7 @@ async fn messages_of_serf_go_to_the_log_without_their_content() {
 
 pub(crate) fn start_member(name: &'static str, flags: &[&str]) -> Agent {
     let mut command = Command::new(program());
-    command.args(["serf", "--name", name, "--bind", "127.0.0.1:0", "--json", "--key", KEY]);
+    command.args(["serf", "--name", name, "--bind", &any_port(), "--json", "--key", KEY]);
     command.args(flags);
     Agent::spawn(name, command)
 }
@@ -80,7 +80,8 @@ fn members_of_a_pool_run_handlers_and_answer() {
         std::thread::sleep(Duration::from_millis(20));
     }
     assert_eq!(read(&deployed), "v7  and more\nuser b web\n");
-    assert!(read(&joined).lines().any(|line| line == "a\t127.0.0.1\t\t"), "{:?}", read(&joined));
+    let line_of_a = format!("a\t{}\t\t", a.addr.rsplit_once(':').unwrap().0);
+    assert!(read(&joined).lines().any(|line| line == line_of_a), "{:?}", read(&joined));
 
     let answer = b.ask("query who", "answer");
     assert_eq!((&answer["name"], &answer["text"]), (&"a".into(), &"a".into()));
@@ -98,7 +99,7 @@ fn members_of_a_pool_run_handlers_and_answer() {
 
 #[test]
 fn flags_of_a_pool_need_the_word_serf() {
-    let node = ["--name", "a", "--bind", "127.0.0.1:0"];
+    let node = ["--name", "a", "--bind", &any_port()];
     for (word, flags) in [
         (None, ["--event-handler", "./x.sh"]),
         (None, ["--snapshot", "x"]),
@@ -122,7 +123,7 @@ fn printed_settings_of_a_member_can_be_read() {
         String::from_utf8(output.stdout).unwrap()
     };
     let flags = ["--tag", "role=web", "--event-handler", "user:a=./a.sh"];
-    let text = print(&[&["--name", "a", "--bind", "127.0.0.1:0"], &flags[..]].concat());
+    let text = print(&[&["--name", "a", "--bind", &any_port()], &flags[..]].concat());
     for part in ["tag = [\"role=web\"]", "event_handler = [\"user:a=./a.sh\"]", "\"hashicorp\""] {
         assert!(text.contains(part), "{part}: {text}");
     }

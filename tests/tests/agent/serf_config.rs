@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 use serde_json::json;
 
@@ -116,7 +117,7 @@ fn the_command_line_wins_over_the_files() {
     fs::write(&file, options.to_string()).unwrap();
     let key = crate::keys::keygen(&[]);
     let mut command = Command::new(program());
-    command.args(["serf", "--config-file", &file, "--json", "--bind", "127.0.0.1:0"]);
+    command.args(["serf", "--config-file", &file, "--json", "--bind", &any_port()]);
     command.args(["--join", "127.0.0.1:9", "--key", &key]);
     assert_eq!(Agent::spawn_with("a", command).1["key"], crate::keys::fingerprint(&key));
 }

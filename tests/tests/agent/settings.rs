@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::events;
 use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 use serde_json::Value;
@@ -55,8 +56,9 @@ fn a_seed_that_is_in_the_file_and_the_flags_is_joined_once() {
     // The agent starts no periodic push/pull, so that the test can count those of the join.
     let settings = format!(
         "name = \"b\"\nseeds = [\"{}\"]\n[protocol]\npreset = \"local\"\npush_pull_interval = \"1h\"\n\
-        [agent]\nbind = \"127.0.0.1:0\"\njson = true\n",
-        seed.addr
+        [agent]\nbind = {:?}\njson = true\n",
+        seed.addr,
+        any_port()
     );
     fs::write(&file, settings).unwrap();
     let mut command = Command::new(program());
@@ -71,7 +73,8 @@ fn a_seed_that_is_in_the_file_and_the_flags_is_joined_once() {
 fn start_with_seeds(file: &str, seeds: &[&str], flags: &[&str]) -> Agent {
     let settings = format!(
         "name = \"b\"\nseeds = {seeds:?}\n[protocol]\npreset = \"local\"\n\
-        [agent]\nbind = \"127.0.0.1:0\"\njson = true\n"
+        [agent]\nbind = {:?}\njson = true\n",
+        any_port()
     );
     fs::write(file, settings).unwrap();
     let mut command = Command::new(program());
@@ -150,7 +153,7 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
     ];
     for (settings, expected) in cases {
         fs::write(&file, settings).unwrap();
-        let output = run_to_end(&["--name", "q", "--bind", "127.0.0.1:0", "--config", &file]);
+        let output = run_to_end(&["--name", "q", "--bind", &any_port(), "--config", &file]);
         assert_eq!(output.status.code(), Some(2), "{settings}");
         let error = text(&output.stderr);
         assert!(error.contains("a.toml") && error.contains(expected), "{expected}: {error}");
@@ -162,7 +165,7 @@ fn an_error_in_a_file_names_the_file_and_the_setting() {
     }
     let missing = run_to_end(&["--name", "q", "--config", &dir.file("none.toml")]);
     assert!(text(&missing.stderr).contains("none.toml"));
-    let unnamed = text(&run_to_end(&["--bind", "127.0.0.1:0", "--print-config"]).stdout);
+    let unnamed = text(&run_to_end(&["--bind", &any_port(), "--print-config"]).stdout);
     assert!(unnamed.contains("[agent]") && !unnamed.contains("\nname ="), "{unnamed}");
 }
 
@@ -258,7 +261,7 @@ fn the_transport_table_has_the_limits_of_the_transport() {
 
 fn refusal(file: &str, settings: &str) -> String {
     fs::write(file, settings).unwrap();
-    let output = run_to_end(&["--bind", "127.0.0.1:0", "--config", file, "--print-config"]);
+    let output = run_to_end(&["--bind", &any_port(), "--config", file, "--print-config"]);
     assert_eq!(output.status.code(), Some(2), "{settings}: {}", text(&output.stderr));
     text(&output.stderr)
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, TempDir, program};
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ impl Host {
         std::os::unix::fs::symlink(program(), dir.file("bin/memberlist-agent")).unwrap();
 
         let mut command = Command::new(program());
-        command.args(["--name", name, "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
+        command.args(["--name", name, "--bind", &any_port(), "--preset", "local", "--json"]);
         command.args(flags).current_dir(dir.file("")).env("XDG_RUNTIME_DIR", dir.file(""));
         Self { agent: Agent::spawn(name, command), dir }
     }

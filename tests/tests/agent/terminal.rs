@@ -6,6 +6,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, wait_for_end};
 use memberlist_tests::program::{Agent, TempDir, program};
 use serde_json::Value;
@@ -70,7 +71,7 @@ impl Lines {
 /// The command line of an agent that writes to its terminal.
 fn agent(flags: &str) -> String {
     let program = program().display();
-    format!("'{program}' --name a --bind 127.0.0.1:0 --json {flags}")
+    format!("'{program}' --name a --bind {} --json {flags}", any_port())
 }
 
 #[test]
@@ -139,7 +140,7 @@ fn without_proc_only_nohup_protects_the_agent_from_sighup() {
         command.args(["--mount", "sh", "-c", hide_proc, "sh"]);
         // The test itself may run with the signal ignored.
         command.args(["env", "--default-signal=HUP", starter]).arg(program());
-        command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]);
+        command.args(["--name", "a", "--bind", &any_port(), "--json"]);
         let mut agent = Agent::spawn("a", command);
         agent.signal("HUP");
         if starter == "nohup" {

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, names, wait_for_end};
 use memberlist_tests::program::{Agent, TempDir, cluster_with, program, run_to_end};
 use serde_json::Value;
@@ -207,7 +208,7 @@ fn a_certificate_for_another_name_is_reported() {
     let dir = TempDir::new("names");
     let out = dir.file("certs");
     certs(&out, &["a", "b"], &[]);
-    let bound = quic(&out, "b", &["--bind-name", "--name", "a", "--bind", "127.0.0.1:0"]);
+    let bound = quic(&out, "b", &["--bind-name", "--name", "a", "--bind", &any_port()]);
     let output = run_to_end(&bound.iter().map(String::as_str).collect::<Vec<_>>());
     let reported = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), reported.lines().count()), (Some(2), 1), "{reported}");
@@ -289,7 +290,7 @@ fn a_reload_is_reported_as_text() {
     let out = dir.file("certs");
     certs(&out, &["a"], &[]);
     let mut child = Command::new(program())
-        .args(["--name", "a", "--bind", "127.0.0.1:0"])
+        .args(["--name", "a", "--bind", &any_port()])
         .args(quic(&out, "a", &[]))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

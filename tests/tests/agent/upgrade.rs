@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, events, know_each_other};
 use memberlist_tests::program::{Agent, KEY, TempDir, program};
 
@@ -66,7 +67,7 @@ impl Cluster {
     fn write_config(&self, name: &str, program: &Path) {
         let keyring = self.dir.file(&format!("{name}.keyring"));
         let mut command = Command::new(program);
-        command.args(["--name", name, "--bind", "127.0.0.1:0", "--transport", self.transport]);
+        command.args(["--name", name, "--bind", &any_port(), "--transport", self.transport]);
         command.args(["--label", "blue", "--key", KEY, "--keyring", &keyring, "--print-config"]);
         if self.has_certificates {
             command.args(["--tls-dir", &self.dir.file(&format!("certs/{name}"))]);

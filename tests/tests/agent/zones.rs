@@ -5,6 +5,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::Process;
 use memberlist_tests::program::{Agent, KEY, cluster_with, run_to_end};
 
@@ -28,7 +29,7 @@ fn agents_show_their_zones() {
 #[test]
 fn an_invalid_zone_is_rejected() {
     let zone = "z".repeat(33);
-    let end = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--zone", &zone]);
+    let end = run_to_end(&["--name", "a", "--bind", &any_port(), "--zone", &zone]);
     let error = String::from_utf8(end.stderr).unwrap();
     assert_eq!(end.status.code(), Some(2));
     assert!(error.contains("--zone") && error.contains("at most 32 bytes"), "{error}");

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, Process};
 use memberlist_tests::program::KEY;
 
 use crate::checks;
 use crate::go_peer;
 use crate::nodes::{
-    self, Kind, Options, RELIABLE_PRESET, any_port, cluster, gone, join, lists, sees, sees_from,
+    self, Kind, Options, RELIABLE_PRESET, cluster, gone, join, lists, sees, sees_from,
 };
 
 fn sealed() -> Options {

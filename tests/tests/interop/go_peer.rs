@@ -8,10 +8,9 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::thread;
 use std::time::Instant;
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, Process};
 use serde_json::{Value, json};
-
-use crate::nodes::any_port;
 
 /// Returns the program that `MEMBERLIST_GO_PEER` names, or builds it. Go rebuilds only what has
 /// changed.

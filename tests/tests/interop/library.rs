@@ -8,6 +8,7 @@ use memberlist::net::NetTransport;
 use memberlist::protocol::Node;
 use memberlist::security::{Keyring, SecretKey};
 use memberlist::{Builder, Bytes, Config, Delegate, Encryption, Memberlist, Messages, WireFormat};
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, Process};
 use memberlist_tests::program::KEY;
 use memberlist_tests::wait::until_pinged;
@@ -15,7 +16,7 @@ use memberlist_tests::{until, within};
 
 use crate::checks;
 use crate::go_peer::{self, hex};
-use crate::nodes::{Kind, Options, any_port};
+use crate::nodes::{Kind, Options};
 
 /// More bytes than one read of a stream returns, and more than a packet holds.
 const LARGE: usize = 100_000;

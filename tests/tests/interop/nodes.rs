@@ -1,27 +1,15 @@
 //! Starts clusters of Go peers and agents, with functions for both kinds of nodes.
 
-use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use memberlist_tests::cluster::own_loopback;
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, Process, know_each_other, names};
 use memberlist_tests::program;
 use serde_json::Value;
 
 use crate::go_peer;
-
-/// Returns an address with port 0, at an IP address that only this test uses.
-///
-/// Nodes of an ended test may still get packets for a while. Those must not reach the nodes of
-/// another test.
-pub(crate) fn any_port() -> String {
-    thread_local! {
-        static OWN: IpAddr = own_loopback();
-    }
-    OWN.with(|ip| SocketAddr::new(*ip, 0).to_string())
-}
 
 /// The preset for tests in which all nodes must receive a leave message.
 ///

@@ -3,12 +3,13 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, Process, know_each_other};
 use memberlist_tests::program::KEY;
 use serde_json::Value;
 
 use crate::checks;
-use crate::nodes::{Kind, Options, RELIABLE_PRESET, any_port, gone, join, two};
+use crate::nodes::{Kind, Options, RELIABLE_PRESET, gone, join, two};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 

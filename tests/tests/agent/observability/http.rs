@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, Process};
 use memberlist_tests::program::program;
 use serde_json::Value;
@@ -33,7 +34,7 @@ impl Answer {
 /// Starts an agent with an HTTP server. Also returns the server's address.
 pub(crate) fn start(name: &'static str, more: &[&str]) -> (Process, String) {
     let mut command = Command::new(program());
-    command.args(["--name", name, "--bind", "127.0.0.1:0", "--json", "--preset", "local"]);
+    command.args(["--name", name, "--bind", &any_port(), "--json", "--preset", "local"]);
     command.args(["--http", "127.0.0.1:0"]).args(more).env_remove("RUST_LOG");
     let (agent, ready) = Process::spawn_with(name, command);
     (agent, ready["http"].as_str().unwrap().to_owned())

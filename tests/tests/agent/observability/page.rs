@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::process::{BOUND, names, wait_for_end};
 use memberlist_tests::program::{program, run_to_end};
 use serde_json::Value;
@@ -286,7 +287,7 @@ fn the_agent_stops_without_waiting_for_http_clients() {
 #[test]
 fn the_address_of_the_page_is_printed_as_text() {
     let mut child = Command::new(program())
-        .args(["--name", "a", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"])
+        .args(["--name", "a", "--bind", &any_port(), "--http", "127.0.0.1:0"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -307,7 +308,7 @@ fn the_address_of_the_page_is_printed_as_text() {
 fn an_http_address_in_use_stops_the_agent_with_one_line() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let at = taken.local_addr().unwrap().to_string();
-    let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--http", &at]);
+    let output = run_to_end(&["--name", "a", "--bind", &any_port(), "--http", &at]);
     let reported = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), reported.lines().count()), (Some(1), 1), "{reported}");
     assert!(reported.contains("--http") && reported.contains(&at), "{reported}");

@@ -8,12 +8,12 @@ use futures::StreamExt;
 use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, Event, Memberlist, StartError, WaitError,
 };
-use memberlist_tests::cluster::with_reader;
+use memberlist_tests::cluster::{any_port, with_reader};
 
 const BOUND: Duration = Duration::from_secs(60);
 
 async fn node(name: &str) -> Memberlist {
-    Memberlist::bind("127.0.0.1:0", Config::local(name)).await.unwrap()
+    Memberlist::bind(any_port(), Config::local(name)).await.unwrap()
 }
 
 #[tokio::test]
@@ -51,7 +51,7 @@ async fn seeds_can_be_addresses_or_texts() {
 #[tokio::test]
 async fn members_can_be_awaited_and_watched() {
     let a = node("a").await;
-    let b: Memberlist = with_reader(Config::local("b")).bind("127.0.0.1:0").await.unwrap();
+    let b: Memberlist = with_reader(Config::local("b")).bind(any_port()).await.unwrap();
     let short = Duration::from_millis(10);
     let too_few = a.wait_for_members(2, short).await;
     assert_eq!(too_few, Err(WaitError::TooFew { found: 1, wanted: 2, waited: short }));
@@ -76,7 +76,7 @@ async fn members_can_be_awaited_and_watched() {
 #[tokio::test]
 async fn events_and_messages_are_streams() {
     let (builder, messages) = Builder::new(Config::local("a")).messages();
-    let a: Memberlist = builder.bind("127.0.0.1:0").await.unwrap();
+    let a: Memberlist = builder.bind(any_port()).await.unwrap();
     let b = node("b").await;
     let joined = a.subscribe().filter_map(async |event| match event {
         Event::Joined(member) => Some(member.id().to_string()),
@@ -117,10 +117,10 @@ impl Delegate for States {
 async fn a_node_receives_no_state_of_its_own() {
     let states = States("of a", Arc::default());
     let own = Builder::new(Config::local("a")).delegate(states.clone());
-    let a = own.bind("127.0.0.1:0").await.unwrap();
+    let a = own.bind(any_port()).await.unwrap();
     assert!(a.join(a.addr()).await.unwrap()[0].is_own());
     let other = Builder::new(Config::local("b")).delegate(States("of b", Arc::default()));
-    let b = other.bind("127.0.0.1:0").await.unwrap();
+    let b = other.bind(any_port()).await.unwrap();
     b.join(a.addr()).await.unwrap();
     // States are delivered in order, so its own one would be the first.
     let received = async {
@@ -136,7 +136,7 @@ async fn a_node_receives_no_state_of_its_own() {
 async fn a_node_can_be_encrypted_in_one_line() {
     let mut config = Config::local("a");
     config.encryption = Some(Encryption::from_base64("MDEyMzQ1Njc4OWFiY2RlZg==").unwrap());
-    let a = Memberlist::bind("127.0.0.1:0", config).await.unwrap();
+    let a = Memberlist::bind(any_port(), config).await.unwrap();
     assert_eq!(a.keys().unwrap().local().len(), 1);
     let error = Encryption::from_base64("not a key").unwrap_err();
     assert!(!error.to_string().contains("not a key"), "{error}");

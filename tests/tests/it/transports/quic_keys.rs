@@ -7,6 +7,7 @@ use memberlist::protocol::DropReason;
 use memberlist::{
     AnyTransport, Builder, Config, Finding, StartError, TransportConfig, TransportKind,
 };
+use memberlist_tests::cluster::any_port;
 use memberlist_tests::keys::{encrypted, keys};
 use memberlist_tests::transport::Inner;
 use memberlist_tests::wait::until_async;
@@ -14,7 +15,7 @@ use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
 /// Starts a node over the transport that the default settings of this kind give.
 async fn start(kind: TransportKind, config: Config) -> Result<TestNode, StartError> {
-    let settings = TransportConfig::new(kind, "127.0.0.1:0".parse().unwrap());
+    let settings = TransportConfig::new(kind, any_port().parse().unwrap());
     let (setup, inner) = match AnyTransport::bind(&settings).unwrap() {
         AnyTransport::Net(transport) => (Setup::Net, Inner::Net(transport)),
         AnyTransport::Tcp(transport) => (Setup::Tcp, Inner::Tcp(transport)),

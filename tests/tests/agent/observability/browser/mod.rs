@@ -332,7 +332,7 @@ fn members_are_shown_and_explained(page: &mut Browser) {
     assert_eq!(page.eval(&format!("{}.cells[6].innerText", row("b"))), "zone=west rack=3");
 
     page.click(&row("b"));
-    page.until("why b is alive", &format!("{WHY}.includes('b at 127.0.0.1')"));
+    page.until("why b is alive", &format!("{WHY}.includes('b at 127.')"));
     let expanded = format!("{}.querySelector('button').getAttribute('aria-expanded')", row("b"));
     assert_eq!(page.eval(&expanded), "true");
 }
