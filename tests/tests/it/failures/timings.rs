@@ -211,8 +211,8 @@ fn wrong_cells(column: Column) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow"]
-fn the_table_of_failure_timings_is_true() {
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn long_runs_confirm_the_table_of_failure_timings() {
     let columns =
         [false, true].into_iter().flat_map(|is_wan| SIZES.map(|size| Column { is_wan, size }));
     let wrong: Vec<_> = columns.flat_map(wrong_cells).collect();

@@ -141,8 +141,8 @@ async fn change_ca_under_requests(setup: Setup) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn the_removal_of_the_old_ca_after_the_manuals_wait_interrupts_no_request() {
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+async fn long_runs_remove_the_old_ca_after_the_manuals_wait_and_interrupt_no_request() {
     pace_paused_clock();
     join_all([Setup::Quic, Setup::TcpWithTls].map(change_ca_under_requests)).await;
 }
