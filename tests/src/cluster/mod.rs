@@ -40,6 +40,7 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster with an IPv4 address of its own.
     pub fn new(setup: Setup) -> Self {
+        allow_many_descriptors();
         Self::at(setup, own_loopback())
     }
 
@@ -266,7 +267,6 @@ pub fn any_port() -> String {
 /// address, a node of another test could get the same port and accept these updates.
 pub fn own_loopback() -> IpAddr {
     static CLUSTERS: AtomicU32 = AtomicU32::new(0);
-    allow_many_descriptors();
     if UdpSocket::bind("127.0.0.2:0").is_err() {
         // On macOS, only 127.0.0.1 works without configuration.
         return Ipv4Addr::LOCALHOST.into();
