@@ -85,14 +85,9 @@ impl Config {
         }
     }
 
-    /// Returns `max_query_bytes`, lowered if necessary so that a query fits one gossip packet.
-    pub(crate) fn query_limit(&self) -> usize {
-        self.max_query_bytes.min(self.packet_bytes())
-    }
-
     /// Returns the size of the longest message that is sure to fit a gossip packet.
-    pub(crate) fn packet_bytes(&self) -> usize {
+    pub(crate) fn packet_bytes(&self, transport_limit: usize) -> usize {
         let overhead = PACKET_OVERHEAD + self.memberlist.label.len();
-        self.memberlist.protocol.max_packet_bytes.saturating_sub(overhead)
+        self.memberlist.protocol.max_packet_bytes.min(transport_limit).saturating_sub(overhead)
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct Shared {
     events: Mutex<Option<broadcast::Sender<Event>>>,
     retransmit_mult: u32,
     /// The longest message that is sure to fit a gossip packet.
-    packet_bytes: usize,
+    pub(crate) packet_bytes: usize,
 }
 
 /// Uses tokio's clock, so that tests can pause it.
@@ -43,12 +43,19 @@ pub(crate) fn now() -> Instant {
 }
 
 impl Shared {
-    pub(crate) fn new(pool: Pool, config: &Config) -> Self {
+    pub(crate) fn new(pool: Pool, config: &Config, packet_bytes: usize) -> Self {
         let retransmit_mult = config.memberlist.protocol.retransmit_mult;
-        let packet_bytes = config.packet_bytes();
         let events = Mutex::new(Some(broadcast::channel(WAITING_EVENTS).0));
         let (work, sent) = (Notify::new(), Notify::new());
         Self { pool: Mutex::new(pool), work, sent, events, retransmit_mult, packet_bytes }
+    }
+
+    fn merge_state(&self, state: &[u8], sender: Sender) {
+        self.with(|pool| {
+            pool.merge_state(state, sender, now());
+            pool.note_pull(self.packet_bytes);
+        });
+        self.sent.notify_waiters();
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
@@ -133,18 +140,17 @@ impl Delegate for Hooks {
 
     fn local_state(&self, _: bool) -> Bytes {
         let mut pool = self.0.lock();
-        pool.note_push_pull(self.0.packet_bytes);
-        self.0.sent.notify_waiters();
+        pool.note_push();
         pool.local_state()
     }
 
     fn merge_remote_state(&self, state: Bytes, join: bool) {
         let sender = if join { Sender::Joiner } else { Sender::Member };
-        self.0.with(|pool| pool.merge_state(&state, sender, now()));
+        self.0.merge_state(&state, sender);
     }
 
     fn merge_seed_state(&self, state: Bytes) {
-        self.0.with(|pool| pool.merge_state(&state, Sender::Seed, now()));
+        self.0.merge_state(&state, Sender::Seed);
     }
 
     fn notify_message(&self, message: UserMessage) {

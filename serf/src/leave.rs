@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use memberlist::{Closed, LeaveError, SeedResult, Transport};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
@@ -29,8 +30,8 @@ impl<T: Transport> Serf<T> {
         shared.with(Pool::release_events);
 
         let remaining = || (time / 2).saturating_sub(began.elapsed());
-        // Events that remain are counted below.
-        let _ = timeout(remaining(), self.hand_over_large_events()).await;
+        // The leave message needs time too. Events that remain are counted below.
+        let _ = timeout(remaining() / 4 * 3, self.hand_over_large_events()).await;
 
         let number = shared.with(|pool| pool.leave(now()));
         let is_sending = |pool: &Pool| pool.is_queued(number) || pool.is_gossiping_own_events();
@@ -81,19 +82,29 @@ impl<T: Transport> Serf<T> {
         Ok(false)
     }
 
-    /// Starts a push/pull if one of our events exceeds a packet, since gossip can't carry it.
+    /// Starts push/pulls while one of our events exceeds a packet, since gossip can't carry it.
     async fn hand_over_large_events(&self) {
         let Inner { node, shared, config, .. } = &*self.inner;
-        for peer in node.members().into_iter().filter(|it| it.name() != node.name()) {
-            // A join would undo an earlier leave.
-            let is_needed = |pool: &mut Pool| {
-                !pool.is_leaving() && pool.has_own_event_above(config.packet_bytes())
-            };
-            if !shared.with(is_needed) {
-                return;
+        // A join would undo an earlier leave.
+        let is_needed =
+            |pool: &mut Pool| !pool.is_leaving() && pool.has_own_event_above(shared.packet_bytes);
+        let mut peers = node.members().into_iter().filter(|it| it.name() != node.name());
+        let mut joins = JoinSet::new();
+
+        while shared.with(is_needed) {
+            if let Some(peer) = peers.next() {
+                let node = node.clone();
+                joins.spawn(async move {
+                    if let Err(error) = node.join(peer.addr()).await {
+                        debug!(%error, "could not hand over the large events");
+                    }
+                    node.wait_for_remote_states().await
+                });
             }
-            if let Err(error) = node.join(peer.addr()).await {
-                debug!(%error, "could not hand over the large events");
+            // A silent peer must not use up the time, so the next one starts meanwhile.
+            let ended = timeout(config.memberlist.protocol.probe_timeout, joins.join_next()).await;
+            if matches!(ended, Ok(None)) {
+                return;
             }
         }
     }

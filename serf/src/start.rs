@@ -88,7 +88,8 @@ impl<T: Transport> Serf<T> {
         if !settings.seeds.is_empty() {
             pool.hold_events();
         }
-        let shared = Arc::new(Shared::new(pool, &config));
+        let packet_bytes = config.packet_bytes(transport.assured_packet_bytes());
+        let shared = Arc::new(Shared::new(pool, &config, packet_bytes));
         let subscriptions = [(); N].map(|()| Subscription::to(&shared));
         let hooks = Hooks(Arc::clone(&shared));
         let node = Builder::new(settings).delegate(hooks).start(transport).await?;

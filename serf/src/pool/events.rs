@@ -111,9 +111,13 @@ impl Pool {
         self.queue.remove(|kind| matches!(kind, Kind::OwnEvent(time) if time < end));
     }
 
-    /// Counts messages that exceed a packet as sent, because a push/pull is about to carry them.
-    pub(crate) fn note_push_pull(&mut self, packet_bytes: usize) {
-        self.queue.remove_longer_than(packet_bytes);
+    pub(crate) fn note_push(&mut self) {
+        self.queue.note_push();
+    }
+
+    /// Counts the pushed messages that exceed a packet as sent, since the peer has responded.
+    pub(crate) fn note_pull(&mut self, packet_bytes: usize) {
+        self.queue.remove_pushed_above(packet_bytes);
     }
 
     pub(crate) fn is_gossiping_own_events(&self) -> bool {

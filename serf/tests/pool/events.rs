@@ -313,6 +313,52 @@ async fn a_leave_hands_over_an_event_that_exceeds_a_packet() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leave_hands_over_a_large_event_despite_a_silent_member() {
+    for is_frozen in [false, true] {
+        let net = Net::new();
+        let [_silent, second, third] = net.pool_with(|config| config.max_event_bytes = 9000).await;
+        let mut events = Events::of(&second);
+        if is_frozen {
+            net.0.freeze(addr(1));
+        } else {
+            net.0.partition(&[addr(1)], &[addr(2), addr(3)]);
+        }
+
+        send_events(&third, 1, 2000);
+        third.leave(Duration::from_secs(10)).await.unwrap();
+        third.shutdown().await;
+        wait_for(&[&second], "n3", Status::Left).await;
+        assert_eq!(events.names().await, ["0"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_leave_fails_while_no_member_has_read_a_large_event() {
+    let net = Net::new();
+    let [_frozen, second] = net.pool_with(|config| config.max_event_bytes = 9000).await;
+    net.0.freeze(addr(1));
+    send_events(&second, 1, 2000);
+    for _ in 0..2 {
+        let left = second.leave(Duration::from_secs(2)).await;
+        assert!(matches!(left, Err(LeaveError::BroadcastsUnsent { unsent: 1, .. })), "{left:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_exceeds_only_the_transports_packets_blocks_nothing() {
+    let net = Net::new();
+    net.0.set_max_packet_bytes(1200);
+    let [first, second] = net.pool_with(|config| config.max_event_bytes = 9000).await;
+    send_events(&first, 1, 1250);
+    run_push_pulls(&[&first, &second]).await;
+    for _ in 0..2 {
+        send_events(&first, 400, 0);
+        sleep(BOUND).await;
+    }
+    first.leave(BOUND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_whose_seeds_are_down_still_gets_its_own_event() {
     let mut config = config(1);
     config.memberlist.seeds = vec![addr(9).to_string()];
