@@ -214,7 +214,11 @@ async fn a_burst_completes_after_a_spike_of_impatient_callers() {
         call(300 * MS);
         sleep(8 * MS).await;
     }
-    sleep(5 * SECOND).await;
+    // These callers hang up at an idle handler, which is no sign of overload.
+    for _ in 0..5 {
+        sleep(SECOND).await;
+        call(50 * MS);
+    }
     let mut calls = Vec::from_iter((0..300).map(|_| call(10 * SECOND)));
     for _ in 0..600 {
         calls.push(call(10 * SECOND));
