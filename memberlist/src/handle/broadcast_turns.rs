@@ -1,128 +1,147 @@
 //! Orders the calls that wait for the broadcast rate limit.
 //!
-//! Each priority has a line, and higher ones go first. If a call would overtake one that it
-//! replaces or that replaces it, it joins that call's line instead. Otherwise the older value would
-//! be queued last, and win.
+//! One call has the turn until its broadcast is queued, and then hands it to the oldest call with
+//! the highest priority. A call lends its priority to the earlier ones that it conflicts with. If
+//! it overtook them, the older value would be queued last, and win.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use memberlist_protocol::{Priority, Relation};
 use memberlist_transport::lock;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
 
-type Predicate = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
-
-/// What a waiting broadcast replaces.
-enum Replaces {
-    Name(Arc<str>),
-    Matches { predicate: Predicate, own: Bytes },
+struct Call {
+    payload: Bytes,
+    relation: Relation<Arc<str>>,
+    /// Returns `relation` to the caller when its turn comes.
+    turn: oneshot::Sender<Relation<Arc<str>>>,
 }
 
-impl Replaces {
-    /// Also returns `relation`, which now shares its predicate.
-    fn of(relation: Relation<Arc<str>>, payload: &Bytes) -> (Option<Self>, Relation<Arc<str>>) {
-        match relation {
-            Relation::Unique => (None, relation),
-            Relation::Named(ref name) => (Some(Self::Name(Arc::clone(name))), relation),
-            Relation::Invalidating(predicate) => {
-                let shared = Arc::from(predicate);
-                let this = Self::Matches { predicate: Arc::clone(&shared), own: payload.clone() };
-                (Some(this), Relation::Invalidating(Box::new(move |queued| shared(queued))))
-            }
-        }
-    }
-
+impl Call {
     fn conflicts_with(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Name(name), Self::Name(other)) => name == other,
-            (Self::Matches { predicate, own }, Self::Matches { predicate: theirs, own: other }) => {
-                predicate(other) || theirs(own)
+        match (&self.relation, &other.relation) {
+            (Relation::Named(name), Relation::Named(other)) => name == other,
+            (Relation::Invalidating(replaces), Relation::Invalidating(other_replaces)) => {
+                replaces(&other.payload) || other_replaces(&self.payload)
             }
             _ => false,
         }
     }
 }
 
-/// Both arrays have the highest priority first.
 #[derive(Default)]
-pub(crate) struct BroadcastTurns {
-    lines: [Mutex<()>; 3],
-    /// The calls in each line that can replace others, by a number that grows within the line.
-    waiting: std::sync::Mutex<[BTreeMap<u64, Replaces>; 3]>,
+pub(crate) struct Calls {
+    last_number: u64,
+    /// The call that has the turn.
+    holder: Option<u64>,
+    /// Indexed by priority, highest first, and then by number.
+    waiting: [BTreeMap<u64, Call>; 3],
 }
 
-impl BroadcastTurns {
-    /// Picks the line for a call, and hands `relation` back.
-    pub(super) fn enter(
-        &self,
-        payload: &Bytes,
+impl Calls {
+    fn enter(&mut self, call: Call, line: usize) -> u64 {
+        self.last_number += 1;
+        // A burst of unique broadcasts needs no search for conflicts.
+        let is_unique = matches!(call.relation, Relation::Unique);
+        self.waiting[line].insert(self.last_number, call);
+
+        let mut promoted = Vec::from_iter((!is_unique).then_some(self.last_number));
+        let (higher, lower_lines) = self.waiting.split_at_mut(line + 1);
+        while let Some(number) = promoted.pop() {
+            for lower in &mut *lower_lines {
+                let call = &higher[line][&number];
+                let earlier = lower.range(..number).filter(|(_, it)| it.conflicts_with(call));
+                let numbers = Vec::from_iter(earlier.map(|(number, _)| *number));
+                higher[line].extend(numbers.iter().filter_map(|it| lower.remove_entry(it)));
+                promoted.extend(numbers);
+            }
+        }
+
+        self.pass_turn();
+        self.last_number
+    }
+
+    fn pass_turn(&mut self) {
+        while self.holder.is_none()
+            && let Some((number, call)) = self.waiting.iter_mut().find_map(BTreeMap::pop_first)
+        {
+            self.holder = call.turn.send(call.relation).is_ok().then_some(number);
+        }
+    }
+}
+
+/// A call's place in a line, and later its turn.
+pub(super) struct Place<'a> {
+    calls: &'a Mutex<Calls>,
+    number: u64,
+}
+
+impl<'a> Place<'a> {
+    /// Waits for a call's turn, and hands `relation` back.
+    pub(super) async fn wait(
+        calls: &'a Mutex<Calls>,
+        payload: Bytes,
         relation: Relation<Arc<str>>,
         priority: Priority,
-    ) -> (Place<'_>, Relation<Arc<str>>) {
-        let mut place = Place { turns: self, line: priority as usize, number: None };
-        let (replaces, relation) = Replaces::of(relation, payload);
-        if let Some(replaces) = replaces {
-            let mut waiting = lock(&self.waiting);
-            let has_conflict =
-                |line: &usize| waiting[*line].values().any(|other| replaces.conflicts_with(other));
-            place.line = (place.line + 1..waiting.len()).rfind(has_conflict).unwrap_or(place.line);
-
-            let line = &mut waiting[place.line];
-            let number = line.last_key_value().map_or(0, |(last, _)| last + 1);
-            line.insert(number, replaces);
-            place.number = Some(number);
-        }
+    ) -> (Self, Relation<Arc<str>>) {
+        let (turn, granted) = oneshot::channel();
+        let number = lock(calls).enter(Call { payload, relation, turn }, priority as usize);
+        let place = Self { calls, number };
+        let relation = granted.await.expect("only its place removes a waiting call");
         (place, relation)
-    }
-}
-
-/// A call's place in a line.
-pub(super) struct Place<'a> {
-    turns: &'a BroadcastTurns,
-    line: usize,
-    number: Option<u64>,
-}
-
-impl Place<'_> {
-    pub(super) async fn wait_for_turn(&self) -> MutexGuard<'_, ()> {
-        self.turns.lines[self.line].lock().await
-    }
-
-    pub(super) async fn yield_to_higher(&self) {
-        for higher in &self.turns.lines[..self.line] {
-            drop(higher.lock().await);
-        }
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        if let Some(number) = self.number {
-            lock(&self.turns.waiting)[self.line].remove(&number);
+        let mut calls = lock(self.calls);
+        calls.holder.take_if(|holder| *holder == self.number);
+        for line in &mut calls.waiting {
+            line.remove(&self.number);
         }
+        calls.pass_turn();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
-    #[test]
-    fn only_a_call_that_conflicts_with_a_waiting_one_loses_its_priority() {
-        let relations: [fn(&'static str) -> Relation<_>; 2] = [
-            |key| Relation::Named(key.into()),
-            |key| Relation::Invalidating(Box::new(move |queued| queued == key.as_bytes())),
-        ];
-        for relation in relations {
-            let turns = BroadcastTurns::default();
-            let enter = |key, priority| turns.enter(&Bytes::from(key), relation(key), priority).0;
-            let waiting = enter("a", Priority::Low);
-            assert_eq!(enter("a", Priority::High).line, Priority::Low as usize);
-            assert_eq!(enter("b", Priority::High).line, Priority::High as usize);
-            drop(waiting);
-            assert_eq!(enter("a", Priority::High).line, Priority::High as usize);
+    /// Returns the order of these calls, each of which replaces the payloads in its second field.
+    fn order(calls: &[(&'static str, &'static str, Priority)], cancelled: &str) -> String {
+        let turns = Mutex::default();
+        let first =
+            Place::wait(&turns, Bytes::new(), Relation::Unique, Priority::Low).now_or_never();
+        let mut waiting = Vec::new();
+        for &(name, replaced, priority) in calls {
+            let replaces = move |queued: &[u8]| replaced.as_bytes().contains(&queued[0]);
+            let relation = Relation::Invalidating(Box::new(replaces));
+            let mut call = Box::pin(Place::wait(&turns, name.into(), relation, priority));
+            assert!(call.as_mut().now_or_never().is_none());
+            waiting.push((name, call));
         }
+        drop(first);
+        waiting.retain(|(name, _)| !cancelled.contains(name));
+
+        let mut order = String::new();
+        while !waiting.is_empty() {
+            let next = waiting.iter_mut().position(|(_, call)| call.now_or_never().is_some());
+            order += waiting.remove(next.unwrap()).0;
+        }
+        order
+    }
+
+    #[test]
+    fn a_call_takes_along_only_those_that_must_precede_it() {
+        use Priority::{High, Low, Normal};
+        let calls = [("a", "", Low), ("b", "a", Low), ("c", "", Low), ("d", "", Normal)];
+        let with = |last| [&calls[..], &[last]].concat();
+        assert_eq!(order(&with(("e", "", High)), ""), "edabc");
+        assert_eq!(order(&with(("e", "b", High)), ""), "abedc");
+        assert_eq!(order(&with(("e", "b", High)), "ae"), "bdc");
     }
 }

@@ -91,3 +91,28 @@ async fn an_urgent_broadcast_is_not_queued_before_the_value_that_it_replaces() {
         assert_eq!(writers.join_all().await, ["old", "new"]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_urgent_replacement_does_not_wait_for_endless_bulk_senders() {
+    for (senders, priorities) in [(1, &[Priority::Low][..]), (3, &[Priority::Low, Priority::High])]
+    {
+        let site = Site::lan();
+        let mut builder = site.builder(0);
+        builder.config().protocol.user_broadcast_bytes_per_second = 100_000;
+        let nodes = site.three(builder).await;
+        let mut bulk = JoinSet::new();
+        for node in vec![nodes[0].clone(); senders] {
+            bulk.spawn(async move { while node.broadcast(vec![0; 1000]).await.is_ok() {} });
+        }
+        sleep(2 * SECOND).await;
+
+        let mut writers = JoinSet::new();
+        for &priority in priorities {
+            let (node, relation) = (nodes[0].clone(), Relation::Named("x".into()));
+            writers
+                .spawn(async move { node.broadcast_with("v", relation, priority).await.unwrap() });
+            sleep(SECOND / 10).await;
+        }
+        timeout(SECOND, writers.join_all()).await.unwrap();
+    }
+}
