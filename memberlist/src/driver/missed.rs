@@ -20,16 +20,9 @@ impl Told {
     /// twice.
     pub(super) fn missed_before(&mut self, event: &Event) -> Vec<Event> {
         match event {
-            Event::Joined(member)
-            | Event::Left(member)
-            | Event::Updated(member)
-            | Event::Suspected(member)
-            | Event::Cleared(member) => {
-                _ = self.members.insert(member.id().clone(), member.clone())
-            }
             Event::Forgotten(id) => _ = self.members.remove(id),
             Event::Snapshot { members, .. } => return self.replace(members),
-            _ => {}
+            _ => self.members.extend(event.member().map(|it| (it.id().clone(), it.clone()))),
         }
         Vec::new()
     }

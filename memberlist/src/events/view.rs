@@ -86,27 +86,13 @@ impl View {
 
     /// Applies an event, and returns the name of the member that changed.
     pub(crate) fn apply<'a>(&mut self, event: &'a Event) -> Option<&'a NodeId> {
-        match event {
-            Event::Joined(member)
-            | Event::Left(member)
-            | Event::Updated(member)
-            | Event::Suspected(member)
-            | Event::Cleared(member) => {
-                self.put(member.clone());
-                Some(member.id())
-            }
-            Event::Forgotten(id) => {
-                self.remove(id.as_str());
-                Some(id)
-            }
-            Event::Snapshot { .. }
-            | Event::Conflict { .. }
-            | Event::NameLost { .. }
-            | Event::HealthChanged(_)
-            | Event::Refuted { .. } => None,
-            #[cfg(feature = "encryption")]
-            Event::PrimaryKeyChanged(_) => None,
+        if let Event::Forgotten(id) = event {
+            self.remove(id.as_str());
+            return Some(id);
         }
+        let member = event.member()?;
+        self.put(member.clone());
+        Some(member.id())
     }
 
     pub(crate) fn renew(&mut self, name: &str, incarnation: u32) {
