@@ -27,7 +27,7 @@ use crate::wire::catch_up::{self, Head, Held, MAX_ITEMS, Pull, PulledRun, Range,
 pub(super) const MAX_PULL_BYTES: usize = 1 << 20;
 /// Limits the ranges above a gap that a pull lists for each run.
 const MAX_RANGES: usize = 64;
-const MAX_WANTS: usize = 16;
+pub(super) const MAX_WANTS: usize = 16;
 /// How many pulls may run while the earlier ones are stalled.
 const MAX_PULLS: usize = 4;
 /// Starts at `gossip_interval`. The limit is low, so that a healed link is used within seconds.
@@ -68,6 +68,16 @@ pub(super) struct CatchUp {
     /// The ends of the gaps for which we are fetching an application state.
     cover: Vec<Head>,
     cover_failures: u32,
+    /// How many heads our last ping or ack had room for.
+    pub(super) heads_per_ping: usize,
+    /// The peers that wait for our reply until we have their head, newest first.
+    pub(super) owed_confirmations: Vec<(Peer, Head)>,
+    /// When we last announced heads because they didn't all fit in pings.
+    pub(super) announced_at: Option<Instant>,
+    /// When we last saw a broadcast that catch-up doesn't cover.
+    pub(super) unlogged_at: Option<Instant>,
+    /// When a member that was unreachable last returned.
+    pub(super) returned_at: Option<Instant>,
 }
 
 impl CatchUp {
@@ -136,6 +146,7 @@ impl Membership {
 
     /// Starts a pull if one is wanted, unless another is making progress.
     pub(crate) fn continue_catch_up(&mut self, now: Instant) {
+        self.confirm_heads();
         let catch_up = &mut self.user.catch_up;
         self.timers.clear(&mut catch_up.timer);
         if catch_up.wants.is_empty() || catch_up.running.len() >= MAX_PULLS {
@@ -260,13 +271,13 @@ impl Membership {
 
             let has_advanced = self.user.log.through(run) > before;
             has_progress |= has_advanced;
-            with_news.extend(
-                (has_advanced && !part.entries.is_empty()).then(|| self.user.log.head(run)),
-            );
+            if has_advanced && !part.entries.is_empty() {
+                with_news.push(self.user.log.head(run));
+            }
             heads.push(Head { run, through: part.head });
         }
 
-        self.announce_heads(&with_news, peer, now);
+        self.announce_heads(&with_news, now);
         // Fetch one state at a time. Further pulls bring up the other gaps again.
         let needs_cover = !gaps.is_empty() && self.user.catch_up.cover.is_empty();
         // A response without news must not start another pull, or a faulty peer could keep us busy.
@@ -323,7 +334,7 @@ impl Membership {
         }
     }
 
-    pub(crate) fn cover_answered(&mut self, peer: Peer, response: StreamResponse, now: Instant) {
+    pub(crate) fn cover_answered(&mut self, response: StreamResponse, now: Instant) {
         let gaps = std::mem::take(&mut self.user.catch_up.cover);
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);
@@ -337,7 +348,7 @@ impl Membership {
         for &end in &gaps {
             self.user.log.adopt(end, Some(Gap { last: end.through, since: now }));
         }
-        self.announce_heads(&gaps, &peer, now);
+        self.announce_heads(&gaps, now);
         // The pulls that found the same gap meanwhile were no failures.
         (self.user.catch_up.failures, self.user.catch_up.retry_at) = (0, None);
         self.continue_catch_up(now);

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::UserBroadcasts;
+use super::catch_up::MAX_WANTS;
 use super::log::{MAX_AGE, Run, run_key};
 use super::rounds::MAX_DELAY;
 use crate::membership::Membership;
@@ -59,7 +61,7 @@ impl Membership {
     pub(crate) fn relies_on_catch_up(&self, now: Instant) -> bool {
         let is_recent = |at: Option<Instant>, age| at.is_some_and(|at| now < at + age);
         is_recent(self.user.log.arrival_of_last(FREQUENT_COUNT), FREQUENT_WITHIN)
-            && !is_recent(self.user.unlogged_at, MAX_AGE)
+            && !is_recent(self.user.catch_up.unlogged_at, MAX_AGE)
             && self.all_catch_up()
     }
 
@@ -74,11 +76,12 @@ impl Membership {
         self.user.log.expire(|run| is_running(&self.members, run), now);
         self.continue_catch_up(now);
 
-        let is_returning = self.user.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR);
-        let log = &self.user.log;
-        let heads: Vec<_> = if log.recent_heads(SHOWN_FOR, now).nth(MAX_HEADS).is_some() {
+        let UserBroadcasts { log, catch_up, .. } = &mut self.user;
+        let is_returning = catch_up.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR);
+        let has_too_many = log.recent_heads(SHOWN_FOR, now).nth(catch_up.heads_per_ping).is_some();
+        let heads: Vec<_> = if has_too_many {
             // Pings only have room for the newest heads, and may never show the others.
-            let since = self.user.announced_at.replace(now);
+            let since = catch_up.announced_at.replace(now);
             log.recent_heads(since.map_or(SHOWN_FOR, |at| SHOWN_FOR.min(now - at)), now).collect()
         } else {
             log.recent_heads(MAX_AGE, now).take(if is_returning { MAX_HEADS } else { 0 }).collect()
@@ -118,8 +121,9 @@ impl Membership {
     pub(crate) fn write_heads(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
         let now = self.clock;
         self.settle_log(now);
-        let heads = self.user.log.recent_heads(SHOWN_FOR, now);
-        let heads = Vec::from_iter(heads.take(MAX_HEADS.min(writer.remaining() / 2 / HEAD_BYTES)));
+        let room = MAX_HEADS.min(writer.remaining() / 2 / HEAD_BYTES);
+        self.user.catch_up.heads_per_ping = room;
+        let heads = Vec::from_iter(self.user.log.recent_heads(SHOWN_FOR, now).take(room));
         if heads.is_empty() || !self.catches_up(to) {
             return;
         }
@@ -131,7 +135,7 @@ impl Membership {
 
     /// Shows all heads to a member that was unreachable, since it may have missed older news too.
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
-        self.user.returned_at = Some(now);
+        self.user.catch_up.returned_at = Some(now);
         self.settle_log(now);
         let heads = Vec::from_iter(self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS));
         let to = self.members.get(name).map(|record| Peer::of(&record.node));
@@ -145,12 +149,19 @@ impl Membership {
         self.send_heads(to, &[own], CONFIRM);
     }
 
-    /// Sends heads to the receivers of a round, and to the `source` of the pull that advanced them.
-    /// That may be the origin, which waits for this before it leaves.
-    pub(super) fn announce_heads(&mut self, heads: &[Head], source: &Peer, now: Instant) {
+    /// Replies to the peers that asked for confirmation, once we have caught up with them.
+    pub(super) fn confirm_heads(&mut self) {
+        let UserBroadcasts { log, catch_up, .. } = &mut self.user;
+        let has = |(_, head): &mut (Peer, Head)| log.through(head.run) >= head.through;
+        for (peer, head) in Vec::from_iter(catch_up.owed_confirmations.extract_if(.., has)) {
+            self.send_heads([peer], &[head], NO_FLAGS);
+        }
+    }
+
+    /// Sends heads that a pull has advanced to the receivers of a round.
+    pub(super) fn announce_heads(&mut self, heads: &[Head], now: Instant) {
         if !heads.is_empty() {
-            let mut to = self.round_receivers(false, now);
-            to.extend((!to.contains(source)).then(|| source.clone()));
+            let to = self.round_receivers(false, now);
             self.send_heads(to, heads, NO_FLAGS);
         }
     }
@@ -192,7 +203,11 @@ impl Membership {
         }
 
         let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).copied());
-        if !lacking.is_empty() {
+        if let Some(first) = lacking.first() {
+            if heads.flags & CONFIRM != 0 {
+                self.user.catch_up.owed_confirmations.truncate(MAX_WANTS - 1);
+                self.user.catch_up.owed_confirmations.insert(0, (sender.clone(), *first));
+            }
             self.want_broadcasts(sender, lacking, heads.flags & SAMPLE != 0);
             self.continue_catch_up(now);
         } else if heads.flags & CONFIRM != 0 && self.take_answer(received) {

@@ -646,15 +646,25 @@ async fn a_member_asks_a_second_log_if_the_first_is_a_newcomers() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_missed_broadcast_is_found_among_more_origins_than_a_ping_holds() {
-    let mut world = Setup { size: 90, ..STATELESS }.start().await;
-    world.cut_off(|number| number == 2);
-    world.write(0, SMALL).await;
-    sleep(SECOND / 2).await;
-    world.cluster.network().heal();
-    for number in 1..90 {
-        world.write(number, SMALL).await;
+    // Smaller packets hold fewer heads.
+    for (size, packet_bytes, phase) in [(90, 1400, 0), (46, 1024, 0), (46, 1024, 5)] {
+        let mut world = Setup { size: 0, ..STATELESS }.start().await;
+        for number in 0..size {
+            let limit = |config: &mut Config| config.protocol.max_packet_bytes = packet_bytes;
+            let member = world.start(number, 0, limit).await;
+            world.members.push(member);
+        }
+        sleep(40 * SECOND + phase * STEP).await;
+
+        world.cut_off(|number| number == 2);
+        world.write(0, SMALL).await;
+        sleep(SECOND / 2).await;
+        world.cluster.network().heal();
+        for number in 1..size {
+            world.write(number, SMALL).await;
+        }
+        world.converge().await;
     }
-    world.converge().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -670,4 +680,52 @@ async fn constant_replacements_cause_no_duplicates_of_other_broadcasts() {
     sleep(10 * SECOND).await;
     let messages = world.messages(1);
     assert_eq!(messages.iter().filter(|item| *item % 5001 == 5000).count(), 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_members_confirm_a_leavers_last_broadcast_without_a_second_request() {
+    for phase in 0..8 {
+        let mut world = STATELESS.start().await;
+        world.write(0, SMALL).await;
+        sleep(40 * SECOND).await;
+        for number in [1, 2] {
+            world.members[number].0.leave(5 * SECOND).await.unwrap();
+            world.members[number].0.shutdown().await;
+            world.members[number] = world.start(number, 0, |_| {}).await;
+        }
+        sleep(10 * SECOND + phase * STEP).await;
+
+        world.write(0, SMALL).await;
+        let began = Instant::now();
+        world.members[0].0.leave(10 * SECOND).await.unwrap();
+        assert!(began.elapsed() < SECOND, "{:?} in phase {phase}", began.elapsed());
+        assert_eq!([1, 2].map(|number| world.messages(number)), [[1], [1]]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_passes_lost_members_without_a_pull() {
+    let mut world = Setup { size: 0, ..STATELESS }.start().await;
+    for number in 0..20 {
+        // With one random receiver, members depend on their predecessors.
+        let change = |config: &mut Config| {
+            config.protocol.zone.clear();
+            config.protocol.gossip_nodes = 1;
+        };
+        let member = world.start(number, 0, change).await;
+        world.members.push(member);
+    }
+    sleep(40 * SECOND).await;
+    let lost = [2, 5, 8, 12, 16];
+    world.cut_off(|number| lost.contains(&number));
+
+    for _ in 0..5 {
+        world.write(0, 800).await;
+        world.write(0, 800).await;
+        sleep(3 * SECOND).await;
+    }
+    for number in (1..20).filter(|number| !lost.contains(number)) {
+        assert_eq!(world.messages(number).len(), 10);
+    }
+    assert_eq!(world.total(|stats| stats.broadcasts_pulled).await, 0);
 }
