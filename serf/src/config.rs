@@ -85,6 +85,11 @@ impl Config {
         }
     }
 
+    /// Returns `max_query_bytes`, lowered if necessary so that a query fits one gossip packet.
+    pub(crate) fn query_limit(&self) -> usize {
+        self.max_query_bytes.min(self.packet_bytes(usize::MAX))
+    }
+
     /// Returns the size of the longest message that is sure to fit a gossip packet.
     pub(crate) fn packet_bytes(&self, transport_limit: usize) -> usize {
         let overhead = PACKET_OVERHEAD + self.memberlist.label.len();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use memberlist::protocol::NodeState;
 use memberlist::{Closed, LeaveError, SeedResult, Transport};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +32,8 @@ impl<T: Transport> Serf<T> {
 
         let remaining = || (time / 2).saturating_sub(began.elapsed());
         // The leave message needs time too. Events that remain are counted below.
-        let _ = timeout(remaining() / 4 * 3, self.hand_over_large_events()).await;
+        let limit = remaining() / 4 * 3;
+        let _ = timeout(limit, self.hand_over_large_events(limit)).await;
 
         let number = shared.with(|pool| pool.leave(now()));
         let is_sending = |pool: &Pool| pool.is_queued(number) || pool.is_gossiping_own_events();
@@ -83,15 +85,21 @@ impl<T: Transport> Serf<T> {
     }
 
     /// Starts push/pulls while one of our events exceeds a packet, since gossip can't carry it.
-    async fn hand_over_large_events(&self) {
+    async fn hand_over_large_events(&self, limit: Duration) {
         let Inner { node, shared, config, .. } = &*self.inner;
         // A join would undo an earlier leave.
         let is_needed =
-            |pool: &mut Pool| !pool.is_leaving() && pool.has_own_event_above(shared.packet_bytes);
-        let mut peers = node.members().into_iter().filter(|it| it.name() != node.name());
-        let mut joins = JoinSet::new();
+            |pool: &Pool| !pool.is_leaving() && pool.has_own_event_above(shared.packet_bytes);
+        // The next gossip packet may show that the event fits after all.
+        let gossip_time = config.memberlist.protocol.gossip_interval.saturating_mul(2);
+        self.wait_while(is_needed, gossip_time.min(limit / 4)).await;
 
-        while shared.with(is_needed) {
+        let mut peers = node.members();
+        peers.retain(|it| it.name() != node.name());
+        peers.sort_by_key(|it| it.state != NodeState::Alive);
+        let mut peers = peers.into_iter();
+        let mut joins = JoinSet::new();
+        while shared.with(|pool| is_needed(pool)) {
             if let Some(peer) = peers.next() {
                 let node = node.clone();
                 joins.spawn(async move {
@@ -101,9 +109,8 @@ impl<T: Transport> Serf<T> {
                     node.wait_for_remote_states().await
                 });
             }
-            // A silent peer must not use up the time, so the next one starts meanwhile.
-            let ended = timeout(config.memberlist.protocol.probe_timeout, joins.join_next()).await;
-            if matches!(ended, Ok(None)) {
+            // A silent peer must not use up the time, but more uploads would choke a slow link.
+            if matches!(timeout(limit / 2, joins.join_next()).await, Ok(None)) {
                 return;
             }
         }

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use memberlist::LeaveError;
+use memberlist::transport::{Wrapped, Wrapper};
+use memberlist::{LeaveError, Transport};
 use memberlist_serf::wire::{Message, UserEvent};
-use memberlist_serf::{Event, SendError, Status};
+use memberlist_serf::{Event, QueryOptions, SendError, Serf, Status};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::net::{
@@ -356,6 +359,49 @@ async fn an_event_that_exceeds_only_the_transports_packets_blocks_nothing() {
         sleep(BOUND).await;
     }
     first.leave(BOUND).await.unwrap();
+}
+
+/// Like QUIC, assures less than its paths turn out to carry.
+struct Cautious;
+
+impl<T: Transport> Wrapper<T> for Cautious {
+    fn assured_packet_bytes(&self, _: &T) -> usize {
+        1150
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gossip_carries_what_exceeds_only_the_assured_packet_size() {
+    let net = Net::new();
+    let others = net.pool::<2>().await;
+    let mut config = config(3);
+    (config.max_event_bytes, config.max_query_bytes) = (9000, 1300);
+    let sender = Serf::start(Wrapped::new(net.bind(3), Cautious), config).await.unwrap();
+    sender.join(addr(1)).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    let subscriptions = others.each_ref().map(Events::of);
+
+    sender.query("load", vec![0; 1100], &QueryOptions::default()).unwrap();
+    sender.send_event("last", vec![0; 1200]).unwrap();
+    sender.leave(BOUND).await.unwrap();
+    sleep(GOSSIP_TIME).await;
+    for mut events in subscriptions {
+        assert_eq!(events.names().await, ["load", "last"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_hands_over_large_events_on_a_slow_uplink() {
+    let net = Net::new();
+    let [others @ .., last] = net.pool_with::<10>(|config| config.max_event_bytes = 9000).await;
+    let mut events = Events::of(&others[0]);
+    net.0.set_bandwidth(addr(10), Some(100_000));
+    let mut rng = StdRng::seed_from_u64(1);
+    for _ in 0..15 {
+        last.send_event("random", Vec::from_iter((0..8000).map(|_| rng.random::<u8>()))).unwrap();
+    }
+    last.leave(Duration::from_secs(10)).await.unwrap();
+    assert_eq!(events.names().await.len(), 15);
 }
 
 #[tokio::test(start_paused = true)]
