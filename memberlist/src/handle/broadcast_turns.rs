@@ -1,8 +1,10 @@
 //! Orders the calls that wait for the broadcast rate limit.
 //!
 //! One call has the turn until its broadcast is queued, and then hands it to the oldest call with
-//! the highest priority. A call lends its priority to the earlier ones that it conflicts with. If
-//! it overtook them, the older value would be queued last, and win.
+//! the highest priority. Every eighth turn ignores priorities, so that no call starves.
+//!
+//! A call lends its priority to the earlier ones that it conflicts with. If it overtook them, the
+//! older value would be queued last, and win.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -34,6 +36,7 @@ impl Call {
 #[derive(Default)]
 pub(crate) struct Calls {
     last_number: u64,
+    turns: u64,
     /// The call that has the turn.
     holder: Option<u64>,
     /// Indexed by priority, highest first, and then by number.
@@ -64,9 +67,11 @@ impl Calls {
     }
 
     fn pass_turn(&mut self) {
-        while self.holder.is_none()
-            && let Some((number, call)) = self.waiting.iter_mut().find_map(BTreeMap::pop_first)
-        {
+        while self.holder.is_none() {
+            let firsts = self.waiting.iter_mut().filter_map(BTreeMap::first_entry);
+            let next = firsts.min_by_key(|it| if self.turns % 8 == 7 { *it.key() } else { 0 });
+            let Some((number, call)) = next.map(|it| it.remove_entry()) else { return };
+            self.turns += 1;
             self.holder = call.turn.send(call.relation).is_ok().then_some(number);
         }
     }

@@ -116,3 +116,19 @@ async fn an_urgent_replacement_does_not_wait_for_endless_bulk_senders() {
         timeout(SECOND, writers.join_all()).await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn endless_senders_do_not_starve_a_lower_priority() {
+    for (bulk, lower) in [(Priority::Normal, Priority::Low), (Priority::High, Priority::Normal)] {
+        let (nodes, _messages) = Site::lan().three_with_inbox().await;
+        let mut senders = JoinSet::new();
+        for node in vec![nodes[1].clone(); 3] {
+            senders.spawn(async move {
+                while node.broadcast_with(vec![0; 1000], Relation::Unique, bulk).await.is_ok() {}
+            });
+        }
+        sleep(2 * SECOND).await;
+        let waiting = nodes[1].broadcast_with("waiting", Relation::Unique, lower);
+        timeout(SECOND, waiting).await.unwrap().unwrap();
+    }
+}
