@@ -202,16 +202,13 @@ impl Membership {
             self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
         }
 
-        let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).copied());
-        if let Some(first) = lacking.first() {
-            if heads.flags & CONFIRM != 0 {
-                self.user.catch_up.owed_confirmations.truncate(MAX_WANTS - 1);
-                self.user.catch_up.owed_confirmations.insert(0, (sender.clone(), *first));
-            }
-            self.want_broadcasts(sender, lacking, heads.flags & SAMPLE != 0);
-            self.continue_catch_up(now);
-        } else if heads.flags & CONFIRM != 0 && self.take_answer(received) {
-            self.send_heads([sender], &heads.heads, NO_FLAGS);
+        if heads.flags & CONFIRM != 0 && self.take_answer(received) {
+            let owed = &mut self.user.catch_up.owed_confirmations;
+            owed.splice(..0, heads.heads.first().map(|head| (sender.clone(), *head)));
+            owed.truncate(MAX_WANTS);
         }
+        let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).copied());
+        self.want_broadcasts(sender, lacking, heads.flags & SAMPLE != 0);
+        self.continue_catch_up(now);
     }
 }
