@@ -65,7 +65,7 @@ impl fmt::Display for Part {
 /// The waiting times of a run.
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
 pub struct Timing {
-    /// Seconds between the join and the idle window.
+    /// Seconds between the last change and the idle window.
     #[arg(long, default_value_t = 60)]
     pub settle_s: u64,
     /// Seconds of the idle window.

@@ -87,9 +87,8 @@ struct Scenario {
 impl Scenario {
     fn run_parts<N: Node>(&mut self) -> Result<()> {
         let mut cluster = Cluster::<N>::start(self.run, self.network).context("join")?;
-        let settled = Instant::now() + Duration::from_secs(self.run.timing.settle_s);
         if self.run.keys == 0 {
-            return self.idle(settled);
+            return self.idle();
         }
         sleep(PAUSE);
         if self.run.parts.contains(&Part::Scale) {
@@ -104,7 +103,7 @@ impl Scenario {
             let usage = CpuUsage::start()?;
             let result = match (part, part.partition()) {
                 (_, Some(length)) => self.partition(&mut cluster, part, length),
-                (Part::Idle, _) => self.idle_beside_baseline(settled),
+                (Part::Idle, _) => self.idle_beside_baseline(),
                 (Part::Change, _) => self.changes(&mut cluster),
                 _ => self.joiners(&mut cluster),
             };
@@ -126,9 +125,9 @@ impl Scenario {
 
     /// Measures this cluster and one without state. Both run at the same time, each in its own
     /// namespace.
-    fn idle_beside_baseline(&mut self, settled: Instant) -> Result<()> {
+    fn idle_beside_baseline(&mut self) -> Result<()> {
         let baseline = Run { keys: 0, ..self.run.clone() }.start()?;
-        let result = self.idle(settled);
+        let result = self.idle();
         let baseline = baseline.finish()?;
         result?;
         self.outcome.notes.extend(baseline.notes.iter().cloned());
@@ -144,8 +143,8 @@ impl Scenario {
         self.note_if_cpu_bound("the two idle clusters", cores)
     }
 
-    fn idle(&mut self, settled: Instant) -> Result<()> {
-        sleep(settled.saturating_duration_since(Instant::now()).max(PAUSE));
+    fn idle(&mut self) -> Result<()> {
+        sleep(Duration::from_secs(self.run.timing.settle_s).max(PAUSE));
         let usage = CpuUsage::start()?;
         let bytes_before = self.network.sent_bytes()?;
         sleep(Duration::from_secs(self.run.timing.idle_s));
