@@ -68,6 +68,7 @@ type fleetAnswer struct {
 	FirstMs     []*float64 `json:"first_ms"`
 	LastMs      []*float64 `json:"last_ms"`
 	CallsMs     []*float64 `json:"calls_ms,omitempty"`
+	Receipts    int        `json:"receipts"`
 	FalseDeaths int        `json:"false_deaths"`
 	Ports       []int      `json:"ports,omitempty"`
 	Victims     int        `json:"victims"`
@@ -165,6 +166,8 @@ func (f *fleet) execute(command fleetCommand) (fleetAnswer, error) {
 		return f.join(numbers, command.InFlight, pause, time.Now(), deadline)
 	case "broadcast":
 		return f.broadcast(command.Bytes, deadline)
+	case "count_receipts":
+		return fleetAnswer{Receipts: f.observations.countReceipts(numbers)}, nil
 	case "call":
 		return f.call(command, deadline)
 	case "split":

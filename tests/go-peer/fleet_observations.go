@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,6 +24,8 @@ type observations struct {
 	// The length of the expected broadcast, and the time at which each node received it.
 	awaited  int
 	receipts map[int]time.Time
+	// The receiver of each broadcast so far, expected or not.
+	receivers []int
 }
 
 func (n *observations) died(observer int, name string) {
@@ -63,9 +66,21 @@ func (n *observations) received(observer int, length int) {
 	now := time.Now()
 	n.lock.Lock()
 	defer n.lock.Unlock()
+	n.receivers = append(n.receivers, observer)
 	if _, known := n.receipts[observer]; !known && n.awaited == length {
 		n.receipts[observer] = now
 	}
+}
+
+func (n *observations) countReceipts(nodes []int) (count int) {
+	n.lock.Lock()
+	defer n.lock.Unlock()
+	for _, receiver := range n.receivers {
+		if slices.Contains(nodes, receiver) {
+			count++
+		}
+	}
+	return count
 }
 
 func (n *observations) setGone(name string, gone bool) {

@@ -39,7 +39,7 @@ pub trait Implementation: Send + Sync + 'static {
 
     /// Starts a node without other members, with the library's settings for a LAN.
     ///
-    /// Only the libraries of the slices `lan` and `distance` need to support `advertise` and `wan`.
+    /// Only the libraries of the slice `distance` need to support `advertise` and `wan`.
     fn start(
         &self,
         spec: Spec,

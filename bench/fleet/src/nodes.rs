@@ -85,6 +85,10 @@ impl<I: Implementation> Fleet<I> {
                 self.join(all, seed, in_flight, limit(pause_ms), limit(limit_ms)).await
             }
             Command::Broadcast { bytes, limit_ms } => self.broadcast(bytes, limit(limit_ms)).await,
+            Command::CountReceipts { nodes } => {
+                let receipts = nodes.iter().map(|node| self.observations.all_receipts(*node)).sum();
+                Ok(Answer { receipts, ..Answer::default() })
+            }
             Command::Call(calls) => self.call(calls).await,
             Command::Kill { nodes, limit_ms } => self.kill(&nodes, limit(limit_ms)).await,
             Command::Leave { nodes, limit_ms } => self.leave(&nodes, limit(limit_ms)).await,

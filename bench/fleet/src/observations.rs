@@ -25,6 +25,8 @@ struct State {
     awaited: usize,
     /// The time at which each node received it.
     receipts: HashMap<usize, Instant>,
+    /// How many broadcasts each node has received, expected or not.
+    all_receipts: HashMap<usize, usize>,
     /// The application state of each node, which has one bit per write.
     writes: HashMap<usize, u8>,
 }
@@ -65,9 +67,14 @@ impl Observations {
     pub(crate) fn received(&self, observer: usize, bytes: usize) {
         let now = Instant::now();
         let mut state = self.state();
+        *state.all_receipts.entry(observer).or_default() += 1;
         if state.awaited == bytes {
             state.receipts.entry(observer).or_insert(now);
         }
+    }
+
+    pub(crate) fn all_receipts(&self, node: usize) -> usize {
+        self.state().all_receipts.get(&node).copied().unwrap_or_default()
     }
 
     /// Marks a node as gone. From now on, its death is expected.
@@ -166,5 +173,6 @@ mod tests {
         observations.received(1, 10);
         observations.received(2, 10);
         assert_eq!(observations.receipts().0, 2);
+        assert_eq!([1, 2, 3].map(|node| observations.all_receipts(node)), [4, 1, 0]);
     }
 }

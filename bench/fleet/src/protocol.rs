@@ -60,6 +60,11 @@ pub enum Command {
         /// The limit.
         limit_ms: u64,
     },
+    /// Count the broadcasts that these nodes have received since their start.
+    CountReceipts {
+        /// The numbers of the nodes.
+        nodes: Vec<usize>,
+    },
     /// One node makes direct calls, all at the same time. Complete when each call has returned. If
     /// the library has no receipts, a call is complete when its payload arrives.
     Call(Calls),
@@ -176,6 +181,8 @@ pub struct Answer {
     pub last_ms: Vec<Option<f64>>,
     /// The time of each direct call, in any order. `None` if the call failed or reached the limit.
     pub calls_ms: Vec<Option<f64>>,
+    /// The number of received broadcasts.
+    pub receipts: usize,
     /// How often a running node was declared dead, since the start of the program.
     pub false_deaths: usize,
     /// The ports of all nodes, before a partition.

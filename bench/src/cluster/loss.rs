@@ -40,10 +40,17 @@ pub fn partition(process: u32, sides: [&[u16]; 2]) -> Result<(), String> {
     let [one, other] =
         sides.map(|ports| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
     let rules = format!(
+        "udp sport {{ {one} }} udp dport {{ {other} }} drop\n\
+         udp sport {{ {other} }} udp dport {{ {one} }} drop"
+    );
+    partition_by(process, &rules)
+}
+
+/// Starts a [`partition`] whose datagrams these rules drop.
+pub(super) fn partition_by(process: u32, rules: &str) -> Result<(), String> {
+    let rules = format!(
         "table inet partition {{\nchain incoming {{\ntype filter hook input priority 0\n\
-         udp sport {{ {one} }} udp dport {{ {other} }} drop\n\
-         udp sport {{ {other} }} udp dport {{ {one} }} drop\n\
-         meta l4proto tcp drop\n}}\n}}\n"
+         {rules}\nmeta l4proto tcp drop\n}}\n}}\n"
     );
     load_rules(process, &rules)
 }

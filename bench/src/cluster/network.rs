@@ -2,11 +2,12 @@
 //! one program.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 
 use memberlist_bench_fleet::protocol::Host;
 
-use super::loss::{configure, load_rules, network_of};
+use super::loss::{configure, load_rules, network_of, partition_by};
 use super::worker::{Program, Worker};
 
 // The page and the README quote these three values. After a change, repeat the slice `distance`.
@@ -69,6 +70,21 @@ pub fn start_wan(process: u32, relay: &Path) -> Result<Worker, String> {
     );
     configure(process, ["ip", "-batch", "-"], &script)?;
     Ok(relay)
+}
+
+/// Starts a [partition](super::loss::partition) between these nodes of the WAN and the others.
+///
+/// # Errors
+/// Fails if the program has no network of its own, or `nft` fails.
+pub fn cut_off(process: u32, nodes: Range<usize>) -> Result<(), String> {
+    let [first, last] = [nodes.start, nodes.end - 1].map(|node| Network::Wan.host(node));
+    let sources = format!("{}-{}", first.advertise.ip(), last.advertise.ip());
+    let destinations = format!("{}-{}", first.bind.ip(), last.bind.ip());
+    let rules = format!(
+        "ip saddr {sources} ip daddr != {destinations} drop\n\
+         ip saddr != {sources} ip daddr {destinations} drop"
+    );
+    partition_by(process, &rules)
 }
 
 /// Drops all further packets from and to a host. The caller must stop the host's node at once.

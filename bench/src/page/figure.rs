@@ -51,6 +51,8 @@ figures! {
     JoinCpu: Seconds, Less, "CPU time of the join";
     JoinMemory: Bytes, Less, "memory per node after the join";
     Broadcast: Seconds, Less, "broadcast to all";
+    BroadcastCost: Bytes, Less, "traffic per member for an 800-byte broadcast";
+    BroadcastsAfterCut: Percent, More, "broadcasts that arrive after a 10 s cut";
     FirstDetection: Seconds, Less, "first detection of a killed node";
     LastDetection: Seconds, Less, "all detect a killed process";
     LostHost: Seconds, Less, "all detect a lost host";

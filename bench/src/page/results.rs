@@ -18,6 +18,8 @@ pub enum Slice {
     Distance,
     /// 100 nodes with a key, on a LAN
     Lan,
+    /// 30 nodes over QUIC, against the QUIC transport of the `memberlist` crate
+    Quic,
     /// The CPU time of a message, a request and a change of member state, with a key
     Calls,
     /// The join, a broadcast, kills, leaves and restarts among 100 nodes

@@ -8,8 +8,8 @@ pub(super) const RUNS: u64 = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
-    /// A trial omits the libraries that need a build of their own, except for chitchat, and for Go
-    /// in `lan`, `distance` and `calls`.
+    /// A trial omits the libraries that need a build of their own, except for chitchat, the peer in
+    /// `quic`, and Go in `lan`, `distance` and `calls`.
     pub(super) is_trial: bool,
     /// The nodes of the life cycle, of the idle clusters and of the LAN.
     pub(super) nodes: usize,

@@ -1,4 +1,4 @@
-//! The slices `lan` and `distance`: the same steps with encrypted clusters, on two networks.
+//! The slices `lan`, `distance` and `quic`: the same steps with encrypted clusters.
 //!
 //! The clusters mostly wait, so all of them run side by side, each in its own process and network
 //! namespace.
@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::join_all;
 use crate::cluster::limits::Limits;
-use crate::cluster::loss::in_own_network;
+use crate::cluster::loss::{heal, in_own_network};
 use crate::cluster::network::{self, Network};
 use crate::cluster::programs::{Library, Programs};
 use crate::cluster::scenario::HANG_PATIENCE;
@@ -32,9 +32,14 @@ const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum random delay before each broadcast. The clusters share a host, so without it two of
 /// them could broadcast in step and compete for the CPU in every sample.
 const BROADCAST_JITTER: Duration = Duration::from_secs(2);
-const BROADCAST_BYTES: usize = 200;
+/// The mean length of the broadcasts.
+const BROADCAST_BYTES: u64 = 800;
 /// Gossip ends within this time, so a broadcast that has missed a node by then never reaches it.
 const BROADCAST_LIMIT_MS: u64 = 10_000;
+
+/// The length of the cut. The seed sends one broadcast in each second.
+const CUT_SECONDS: usize = 10;
+const QUIC_NODES: usize = 30;
 
 /// The node that sends messages, and the node that sends requests. They differ, so that no first
 /// call finds a stream.
@@ -50,43 +55,49 @@ const LARGE_BYTES: usize = 4_000_000;
 /// A cluster holds this lock during its bursts, since a burst can use all cores.
 static BURST: Mutex<()> = Mutex::new(());
 
-const RING: &str = "--ring";
-
 /// A column, and the program that runs its nodes.
 struct Contender {
     column: Column,
+    library: Library,
     program: Program,
-    /// Such a cluster only measures its mass join, which is where the provider matters.
-    uses_ring: bool,
+    steps: Steps,
+}
+
+#[derive(Clone, Copy)]
+enum Steps {
+    All,
+    /// Only the mass join, which is where the TLS provider matters.
+    RingJoin,
+    /// The steps through the first message, with certificates and without a keyring.
+    Quic,
 }
 
 impl Contender {
-    fn all(network: Network, nodes: usize) -> Result<Vec<Self>, String> {
+    fn new(column: Column, library: Library, flags: &[&str], steps: Steps) -> Result<Self, String> {
+        let mut built = Programs::of_this_workspace().build(library)?;
+        built.args.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        let (path, args) = in_own_network(&built.path, &built.args);
+        Ok(Self { column, library, program: Program { path, args }, steps })
+    }
+
+    fn all(network: Network) -> Result<Vec<Self>, String> {
         const KEY_ALONE: &str = "--without-certificates";
         // Columns with Go's probe interval are first, because they need the most time to detect the
         // failures.
-        let mut columns = vec![
-            (Column::Go, Library::Go, vec![]),
-            (Column::Quic, Library::Quic, vec![KEY_ALONE]),
-            (Column::Net, Library::Net, vec![]),
+        let mut all = vec![
+            Self::new(Column::Go, Library::Go, &[], Steps::All),
+            Self::new(Column::Quic, Library::Quic, &[KEY_ALONE], Steps::All),
+            Self::new(Column::Net, Library::Net, &[], Steps::All),
         ];
         if network == Network::Wan {
-            columns.insert(1, (Column::NetAt5s, Library::Net, vec!["--probe-interval-ms=5000"]));
-            columns.push((Column::Tls, Library::Tcp, vec![]));
+            let at_5s = ["--probe-interval-ms=5000"];
+            all.insert(1, Self::new(Column::NetAt5s, Library::Net, &at_5s, Steps::All));
+            all.push(Self::new(Column::Tls, Library::Tcp, &[], Steps::All));
         } else {
-            columns.push((Column::Quic, Library::Quic, vec![KEY_ALONE, RING]));
+            let flags = [KEY_ALONE, "--ring"];
+            all.push(Self::new(Column::Quic, Library::Quic, &flags, Steps::RingJoin));
         }
-
-        let mut all = Vec::new();
-        for (column, library, flags) in columns {
-            Limits::of_this_process()?.check(nodes, library.files_a_node())?;
-            let mut built = Programs::of_this_workspace().build(library)?;
-            let uses_ring = flags.contains(&RING);
-            built.args.extend(flags.into_iter().map(String::from));
-            let (path, args) = in_own_network(&built.path, &built.args);
-            all.push(Self { column, program: Program { path, args }, uses_ring });
-        }
-        Ok(all)
+        all.into_iter().collect()
     }
 }
 
@@ -129,15 +140,40 @@ impl Plan {
 }
 
 pub(super) fn measure(network: Network, results: &mut Results) -> Result<(), String> {
-    let plan = &Plan::new(network, results.settings.clone())?;
-    let contenders = Contender::all(network, plan.nodes)?;
+    let plan = Plan::new(network, results.settings.clone())?;
+    run_side_by_side(&plan, &Contender::all(network)?, results)
+}
+
+/// Compares our QUIC transport with that of the `memberlist` crate.
+pub(super) fn quic(results: &mut Results) -> Result<(), String> {
+    let mut plan = Plan::new(Network::Lan, results.settings.clone())?;
+    plan.nodes = plan.nodes.min(QUIC_NODES);
+    let contenders = [
+        Contender::new(Column::Quic, Library::Quic, &[], Steps::Quic)?,
+        Contender::new(Column::Al8n, Library::Al8n, &["--quic"], Steps::Quic)?,
+    ];
+    run_side_by_side(&plan, &contenders, results)
+}
+
+fn run_side_by_side(
+    plan: &Plan,
+    contenders: &[Contender],
+    results: &mut Results,
+) -> Result<(), String> {
+    for contender in contenders {
+        Limits::of_this_process()?.check(plan.nodes, contender.library.files_a_node())?;
+    }
     let clusters = scope(|scope| {
         let mut threads = Vec::new();
         for _ in 0..RUNS {
-            for contender in &contenders {
+            for contender in contenders {
                 let cluster = Cluster::start(contender, plan)?;
                 let name = contender.column.name();
-                let steps = if contender.uses_ring { Cluster::run_with_ring } else { Cluster::run };
+                let steps = match contender.steps {
+                    Steps::All => Cluster::run,
+                    Steps::RingJoin => Cluster::run_with_ring,
+                    Steps::Quic => Cluster::run_quic,
+                };
                 let run = move || steps(cluster).map_err(|error| format!("{name}: {error}"));
                 threads.push(scope.spawn(run));
                 sleep(STAGGER);
@@ -183,9 +219,9 @@ impl<'a> Cluster<'a> {
 
     fn run(mut self) -> Result<Outcome, String> {
         let empty = self.worker.usage()?;
-        self.join(Figure::Join)?;
-        self.idle(&empty)?;
-        self.broadcasts(&empty)?;
+        self.join(Figure::Join, true)?;
+        let idle_rate = self.idle(&empty)?;
+        self.broadcasts(&empty, idle_rate)?;
         self.single_calls()?;
         self.bursts()?;
         if self.plan.network == Network::Wan {
@@ -193,6 +229,10 @@ impl<'a> Cluster<'a> {
             self.add(Figure::LargeMessage, seconds(large.median));
         }
         self.failures()?;
+        // This comes last, because a cut slows the detection of failures for a while.
+        if self.plan.network == Network::Wan {
+            self.broadcasts_during_cut()?;
+        }
 
         // If the relay has exited, the figures describe an outage.
         if let Some(relay) = &self.relay {
@@ -202,7 +242,19 @@ impl<'a> Cluster<'a> {
     }
 
     fn run_with_ring(mut self) -> Result<Outcome, String> {
-        self.join(Figure::RingJoin)?;
+        self.join(Figure::RingJoin, true)?;
+        Ok(self.outcome)
+    }
+
+    fn run_quic(mut self) -> Result<Outcome, String> {
+        let empty = self.worker.usage()?;
+        self.join(Figure::Join, false)?;
+        let idle_rate = self.idle(&empty)?;
+        self.broadcasts(&empty, idle_rate)?;
+        self.first_message()?;
+
+        let answer = self.ask(&Command::CountReceipts { nodes: Vec::new() })?;
+        self.add(Figure::FalseDeaths, Some(answer.false_deaths as f64));
         Ok(self.outcome)
     }
 
@@ -216,11 +268,11 @@ impl<'a> Cluster<'a> {
         self.outcome.values.push((figure, value));
     }
 
-    fn join(&mut self, figure: Figure) -> Result<(), String> {
+    fn join(&mut self, figure: Figure, has_key: bool) -> Result<(), String> {
         let Plan { network, nodes, simultaneous_joins, .. } = *self.plan;
         let hosts = (0..nodes).map(|node| network.host(node)).collect();
         let wan = network == Network::Wan;
-        self.ask(&Command::Create { nodes, encrypted: true, first: 0, hosts, wan })?;
+        self.ask(&Command::Create { nodes, encrypted: has_key, first: 0, hosts, wan })?;
 
         let answer = self.ask(&Command::Join {
             in_flight: simultaneous_joins,
@@ -235,8 +287,9 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Measures the steady state. `empty` is the usage of the process before it had nodes.
-    fn idle(&mut self, empty: &Usage) -> Result<(), String> {
+    /// Measures the steady state, and returns a node's bytes per second. `empty` is the usage of
+    /// the process before it had nodes.
+    fn idle(&mut self, empty: &Usage) -> Result<f64, String> {
         sleep(Duration::from_secs(self.plan.settings.steady_from_s));
         let before = self.worker.usage()?;
         let began = Instant::now();
@@ -244,8 +297,10 @@ impl<'a> Cluster<'a> {
         let after = self.worker.usage()?;
 
         let node_seconds = began.elapsed().as_secs_f64() * self.plan.nodes as f64;
-        self.add(Figure::SteadyTraffic, Some((after.bytes - before.bytes) as f64 / node_seconds));
-        self.add_memory(Figure::SteadyMemory, empty)
+        let rate = (after.bytes - before.bytes) as f64 / node_seconds;
+        self.add(Figure::SteadyTraffic, Some(rate));
+        self.add_memory(Figure::SteadyMemory, empty)?;
+        Ok(rate)
     }
 
     fn add_memory(&mut self, figure: Figure, empty: &Usage) -> Result<(), String> {
@@ -254,22 +309,49 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Broadcasts at a steady rate, and measures the latency and the memory that this takes.
-    fn broadcasts(&mut self, empty: &Usage) -> Result<(), String> {
+    /// Broadcasts at a steady rate, and measures the latency, traffic and memory that this takes.
+    fn broadcasts(&mut self, empty: &Usage, idle_rate: f64) -> Result<(), String> {
+        let count = self.plan.settings.busy_s / BROADCAST_INTERVAL.as_secs();
         let mut times_ms = Vec::new();
-        let mut next_at = Instant::now();
         let mut rng = StdRng::seed_from_u64(self.worker.process().into());
-        for number in 0..self.plan.settings.busy_s / BROADCAST_INTERVAL.as_secs() {
+        let before = self.worker.usage()?;
+        let began = Instant::now();
+        let mut next_at = began;
+        for number in 0..count {
             sleep(rng.random_range(Duration::ZERO..BROADCAST_JITTER));
             // The programs recognise a broadcast by its length.
-            let bytes = BROADCAST_BYTES + number as usize;
+            let bytes = (BROADCAST_BYTES - count / 2 + number) as usize;
             let answer = self.ask(&Command::Broadcast { bytes, limit_ms: BROADCAST_LIMIT_MS })?;
             times_ms.push(answer.took_ms);
             next_at += BROADCAST_INTERVAL;
             sleep(next_at.saturating_duration_since(Instant::now()));
         }
+
+        let sent = (self.worker.usage()?.bytes - before.bytes) as f64 / self.plan.nodes as f64;
+        let added = sent - idle_rate * began.elapsed().as_secs_f64();
         self.add(Figure::Broadcast, seconds(Spread::of(&times_ms).median));
+        self.add(Figure::BroadcastCost, Some(added / count as f64));
         self.add_memory(Figure::BusyMemory, empty)
+    }
+
+    /// Cuts off a third of the nodes while the seed broadcasts, and counts what they get later.
+    fn broadcasts_during_cut(&mut self) -> Result<(), String> {
+        let cut_off = 1..1 + self.plan.nodes / 3;
+        let count = Command::CountReceipts { nodes: cut_off.clone().collect() };
+        let before = self.ask(&count)?.receipts;
+
+        network::cut_off(self.worker.process(), cut_off.clone())?;
+        for _ in 0..CUT_SECONDS {
+            self.ask(&Command::Broadcast { bytes: CALL_BYTES, limit_ms: 0 })?;
+            sleep(Duration::from_secs(1));
+        }
+        heal(self.worker.process())?;
+        sleep(Duration::from_secs(self.plan.settings.pause_s));
+
+        let arrived = self.ask(&count)?.receipts - before;
+        let share = arrived as f64 / (CUT_SECONDS * cut_off.len()) as f64;
+        self.add(Figure::BroadcastsAfterCut, Some(100.0 * share));
+        Ok(())
     }
 
     fn has_requests(&self) -> bool {
@@ -290,18 +372,25 @@ impl<'a> Cluster<'a> {
     /// Calls several members, and stores the median. A few of them have a connection already, or
     /// lose a packet.
     fn single_calls(&mut self) -> Result<(), String> {
-        let members = FIRST_RECEIVER..self.plan.nodes;
-        let receivers: Vec<_> = members.take(RECEIVERS).collect();
         if self.has_requests() {
-            let first = self.call(CallKind::Request, receivers.clone(), CALL_BYTES)?;
+            let first = self.call(CallKind::Request, self.receivers(), CALL_BYTES)?;
             self.add(Figure::FirstRequest, seconds(first.median));
         }
-        let first = self.call(CallKind::Message, receivers.clone(), CALL_BYTES)?;
-        self.add(Figure::FirstMessage, seconds(first.median));
+        self.first_message()?;
 
         sleep(Duration::from_secs(self.plan.settings.pause_s));
-        let later = self.call(CallKind::Message, receivers, CALL_BYTES)?;
+        let later = self.call(CallKind::Message, self.receivers(), CALL_BYTES)?;
         self.add(Figure::MessageAfterPause, seconds(later.median));
+        Ok(())
+    }
+
+    fn receivers(&self) -> Vec<usize> {
+        (FIRST_RECEIVER..self.plan.nodes).take(RECEIVERS).collect()
+    }
+
+    fn first_message(&mut self) -> Result<(), String> {
+        let first = self.call(CallKind::Message, self.receivers(), CALL_BYTES)?;
+        self.add(Figure::FirstMessage, seconds(first.median));
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! | slice | order of the runs |
 //! |---|---|
-//! | `distance`, `lan` | all side by side, 4 s apart; one burst of calls at a time |
+//! | `distance`, `lan`, `quic` | all side by side, 4 s apart; one burst of calls at a time |
 //! | `calls`, `life-cycle`, `join` | one after the other, and the libraries alternate |
 //! | `idle` | three rounds; in each, the libraries join one after the other, and then idle side by side |
 //! | `simulation`, `transports` | one after the other |
@@ -48,6 +48,7 @@ pub(super) fn run(slice: Slice, results: &mut Results) -> Result<(), String> {
     match slice {
         Slice::Distance => encrypted::measure(Network::Wan, results),
         Slice::Lan => encrypted::measure(Network::Lan, results),
+        Slice::Quic => encrypted::quic(results),
         Slice::Calls => calls::measure(results),
         Slice::LifeCycle => clusters::life_cycle(results),
         Slice::Idle => clusters::idle(results),

@@ -28,8 +28,14 @@ const README_LAN_ROWS: [Figure; 5] = [
     Figure::SteadyTraffic,
     Figure::FirstMessage,
 ];
-const README_WAN_ROWS: [Figure; 4] =
-    [Figure::LastDetection, Figure::LostHost, Figure::SteadyTraffic, Figure::FirstMessage];
+const README_WAN_ROWS: [Figure; 6] = [
+    Figure::LastDetection,
+    Figure::LostHost,
+    Figure::SteadyTraffic,
+    Figure::FirstMessage,
+    Figure::BroadcastCost,
+    Figure::BroadcastsAfterCut,
+];
 
 /// Returns the page in Markdown. `all` must have every slice.
 pub(super) fn page(all: &AllResults) -> Filled {

@@ -1,14 +1,15 @@
-//! Runs nodes of the crate `memberlist` by al8n, over UDP and TCP on tokio. With the argument
-//! `packets`, it measures packets.
+//! Runs nodes of the crate `memberlist` by al8n, on tokio, over UDP and TCP, or over QUIC with
+//! `--quic`. With the argument `packets`, it measures packets.
 
 mod packets;
+mod quic;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use al8n::bytes::Bytes;
@@ -16,10 +17,12 @@ use al8n::delegate::{CompositeDelegate, EventDelegate, NodeDelegate, VoidDelegat
 use al8n::net::NetTransportOptions;
 use al8n::proto::{EncryptionAlgorithm, MaybeResolvedAddress, NodeState, SecretKey};
 use al8n::queue::TransmitLimitedQueue;
-use al8n::tokio::{TokioSocketAddrResolver, TokioTcp, TokioTcpMemberlist};
-use al8n::{Broadcast, Options};
-use memberlist_bench_fleet::protocol::Hello;
+use al8n::tokio::{TokioNetTransport, TokioSocketAddrResolver, TokioTcp};
+use al8n::transport::Transport;
+use al8n::{Broadcast, Memberlist, Options};
+use memberlist_bench_fleet::protocol::{CallKind, Hello};
 use memberlist_bench_fleet::{Implementation, KEY, Node, Observer, Spec, print, serve};
+use tokio::sync::oneshot;
 
 const LEAVE_LIMIT: Duration = Duration::from_secs(30);
 
@@ -35,10 +38,21 @@ type Delegate = CompositeDelegate<
     VoidDelegate<Id, SocketAddr>,
 >;
 
-struct Al8n;
+type Tcp = TokioNetTransport<Id, TokioSocketAddrResolver, TokioTcp>;
 
-struct Peer {
-    node: TokioTcpMemberlist<Id, TokioSocketAddrResolver, Delegate>,
+/// The direct messages that haven't arrived yet. The library has no receipts.
+static AWAITED: LazyLock<Mutex<HashMap<Bytes, oneshot::Sender<()>>>> =
+    LazyLock::new(Mutex::default);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The library, with a function that returns the options of a node's transport.
+struct Al8n<T: Transport>(fn(&Spec) -> Result<T::Options, String>);
+
+struct Peer<T: Transport<Id = Id, ResolvedAddress = SocketAddr>> {
+    node: Memberlist<T, Delegate>,
     messages: Arc<Messages>,
     members: Arc<AtomicUsize>,
 }
@@ -102,14 +116,18 @@ impl Broadcast for RelayedBroadcast {
 impl Messages {
     /// Stores a message. Returns whether it is new.
     fn insert(&self, message: &Bytes) -> bool {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(message.clone())
+        lock(&self.seen).insert(message.clone())
     }
 }
 
 impl NodeDelegate for Messages {
     async fn notify_message(&self, message: Cow<'_, [u8]>) {
         let message = Bytes::copy_from_slice(&message);
-        if self.insert(&message) {
+        let awaited = lock(&AWAITED).remove(&message);
+        if let Some(arrived) = awaited {
+            // The call may have reached its limit.
+            let _ = arrived.send(());
+        } else if self.insert(&message) {
             self.observer.received(message.len());
             self.queue.queue_broadcast(RelayedBroadcast(message)).await;
         }
@@ -123,17 +141,23 @@ impl NodeDelegate for Messages {
     }
 }
 
-impl Implementation for Al8n {
-    type Node = Peer;
+fn tcp_options(spec: &Spec) -> Result<<Tcp as Transport>::Options, String> {
+    let mut options = NetTransportOptions::new(Id::new(&spec.name));
+    options.add_bind_address(spec.bind);
+    Ok(options)
+}
+
+impl<T: Transport<Id = Id, ResolvedAddress = SocketAddr, Options: Send>> Implementation
+    for Al8n<T>
+{
+    type Node = Peer<T>;
 
     fn hello(&self) -> Hello {
         Hello { implementation: "al8n".into(), version: "0.8.5".into() }
     }
 
-    async fn start(&self, spec: Spec, observer: Observer) -> Result<Peer, String> {
-        let id = Id::new(&spec.name);
-        let mut transport = NetTransportOptions::<Id, TokioSocketAddrResolver, TokioTcp>::new(id);
-        transport.add_bind_address(spec.bind);
+    async fn start(&self, spec: Spec, observer: Observer) -> Result<Peer<T>, String> {
+        let transport = self.0(&spec)?;
         // The defaults have these two values swapped. The other libraries probe once a second.
         let mut options = Options::lan()
             .with_probe_interval(Duration::from_secs(1))
@@ -155,13 +179,13 @@ impl Implementation for Al8n {
         let delegate = CompositeDelegate::new()
             .with_event_delegate(Deaths(observer))
             .with_node_delegate(Arc::clone(&messages));
-        let started = TokioTcpMemberlist::with_delegate(delegate, transport, options).await;
+        let started = Memberlist::<T, _>::with_delegate(delegate, transport, options).await;
         let node = started.map_err(|error| error.to_string())?;
         Ok(Peer { node, messages, members })
     }
 }
 
-impl Node for Peer {
+impl<T: Transport<Id = Id, ResolvedAddress = SocketAddr>> Node for Peer<T> {
     fn addr(&self) -> SocketAddr {
         *self.node.advertise_address()
     }
@@ -184,6 +208,20 @@ impl Node for Peer {
         Ok(())
     }
 
+    async fn call(&self, kind: CallKind, to: &str, payload: Vec<u8>) -> Result<(), String> {
+        if kind != CallKind::Message {
+            return Err("the library has no requests".into());
+        }
+        let member = self.node.by_id(&Id::new(to)).await.ok_or("the receiver is unknown")?;
+        let payload = Bytes::from(payload);
+        let (arrived, arrival) = oneshot::channel();
+        lock(&AWAITED).insert(payload.clone(), arrived);
+
+        let sent = self.node.send_reliable(member.address(), payload).await;
+        sent.map_err(|error| error.to_string())?;
+        arrival.await.map_err(|error| error.to_string())
+    }
+
     async fn leave(&self) -> Result<(), String> {
         self.node.leave(LEAVE_LIMIT).await.map(drop).map_err(|error| error.to_string())
     }
@@ -199,6 +237,7 @@ fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("packets") if print(&packets::measure()) => ExitCode::SUCCESS,
         Some("packets") => ExitCode::FAILURE,
-        _ => serve(Al8n),
+        _ if std::env::args().any(|it| it == "--quic") => serve(Al8n::<quic::Quic>(quic::options)),
+        _ => serve(Al8n::<Tcp>(tcp_options)),
     }
 }
