@@ -7,6 +7,8 @@
 //! lock, so all subscribers receive them in the same order.
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -33,8 +35,11 @@ pub(crate) struct Shared {
     /// `None` once the member has stopped.
     events: Mutex<Option<broadcast::Sender<Event>>>,
     retransmit_mult: u32,
-    /// The longest message that is sure to fit a gossip packet.
-    pub(crate) packet_bytes: usize,
+    /// The longest message that gossip carries. It starts at what the transport assures, and grows
+    /// with the packets that we are offered, as it does over QUIC.
+    packet_bytes: AtomicUsize,
+    /// The protocol's limit for `packet_bytes`.
+    pub(crate) max_packet_bytes: usize,
 }
 
 /// Uses tokio's clock, so that tests can pause it.
@@ -43,17 +48,24 @@ pub(crate) fn now() -> Instant {
 }
 
 impl Shared {
-    pub(crate) fn new(pool: Pool, config: &Config, packet_bytes: usize) -> Self {
+    pub(crate) fn new(pool: Pool, config: &Config, transport_limit: usize) -> Self {
         let retransmit_mult = config.memberlist.protocol.retransmit_mult;
         let events = Mutex::new(Some(broadcast::channel(WAITING_EVENTS).0));
         let (work, sent) = (Notify::new(), Notify::new());
-        Self { pool: Mutex::new(pool), work, sent, events, retransmit_mult, packet_bytes }
+        let packet_bytes = config.packet_bytes(transport_limit).into();
+        let max_packet_bytes = config.packet_bytes(usize::MAX);
+        let pool = Mutex::new(pool);
+        Self { pool, work, sent, events, retransmit_mult, packet_bytes, max_packet_bytes }
+    }
+
+    pub(crate) fn packet_bytes(&self) -> usize {
+        self.packet_bytes.load(Relaxed)
     }
 
     fn merge_state(&self, state: &[u8], sender: Sender) {
         self.with(|pool| {
             pool.merge_state(state, sender, now());
-            pool.note_pull(self.packet_bytes);
+            pool.note_pull(self.packet_bytes());
         });
         self.sent.notify_waiters();
     }
@@ -131,6 +143,9 @@ impl Delegate for Hooks {
     }
 
     fn broadcasts(&self, overhead: usize, limit: usize) -> Vec<Bytes> {
+        let room = limit.saturating_sub(overhead).min(self.0.max_packet_bytes);
+        self.0.packet_bytes.fetch_max(room, Relaxed);
+
         let mut pool = self.0.lock();
         let digits = pool.members().count().checked_ilog10().map_or(1, |log| log + 1);
         let messages = pool.broadcasts(overhead, limit, self.0.retransmit_mult * digits);

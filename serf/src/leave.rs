@@ -89,10 +89,12 @@ impl<T: Transport> Serf<T> {
         let Inner { node, shared, config, .. } = &*self.inner;
         // A join would undo an earlier leave.
         let is_needed =
-            |pool: &Pool| !pool.is_leaving() && pool.has_own_event_above(shared.packet_bytes);
+            |pool: &Pool| !pool.is_leaving() && pool.has_own_event_above(shared.packet_bytes());
         // The next gossip packet may show that the event fits after all.
+        let may_fit =
+            |pool: &Pool| is_needed(pool) && !pool.has_own_event_above(shared.max_packet_bytes);
         let gossip_time = config.memberlist.protocol.gossip_interval.saturating_mul(2);
-        self.wait_while(is_needed, gossip_time.min(limit / 4)).await;
+        self.wait_while(may_fit, gossip_time.min(limit / 4)).await;
 
         let mut peers = node.members();
         peers.retain(|it| it.name() != node.name());

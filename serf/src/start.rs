@@ -88,8 +88,7 @@ impl<T: Transport> Serf<T> {
         if !settings.seeds.is_empty() {
             pool.hold_events();
         }
-        let packet_bytes = config.packet_bytes(transport.assured_packet_bytes());
-        let shared = Arc::new(Shared::new(pool, &config, packet_bytes));
+        let shared = Arc::new(Shared::new(pool, &config, transport.assured_packet_bytes()));
         let subscriptions = [(); N].map(|()| Subscription::to(&shared));
         let hooks = Hooks(Arc::clone(&shared));
         let node = Builder::new(settings).delegate(hooks).start(transport).await?;

@@ -361,6 +361,17 @@ async fn an_event_that_exceeds_only_the_transports_packets_blocks_nothing() {
     first.leave(BOUND).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leave_at_once_hands_over_events_that_only_fit_an_empty_packet() {
+    let [first, second] = Net::new().pool_with(|config| config.max_event_bytes = 9000).await;
+    let mut events = Events::of(&first);
+    send_events(&second, 60, 1320);
+    let leaving = tokio::spawn(async move { second.leave(Duration::from_secs(10)).await });
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(events.names().await.len(), 60);
+    leaving.await.unwrap().unwrap();
+}
+
 /// Like QUIC, assures less than its paths turn out to carry.
 struct Cautious;
 
