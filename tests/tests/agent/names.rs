@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::UdpSocket;
+use std::net::{SocketAddrV4, UdpSocket};
 use std::process::Command;
-use std::sync::{OnceLock, mpsc};
+use std::sync::mpsc;
 use std::thread;
 
 use hickory_proto::op::Message;
@@ -18,11 +18,16 @@ use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::namespaces::Namespaces;
 
-const SEED_RECORD: RData = RData::A(A::new(127, 0, 0, 1));
+/// Starts a seed, and returns its address record and its port.
+fn start_seed() -> (Agent, A, u16) {
+    let seed = Agent::start("seed", &["--preset", "local"]);
+    let addr: SocketAddrV4 = seed.addr.parse().unwrap();
+    (seed, A(*addr.ip()), addr.port())
+}
 
 /// Responds to queries until the test process exits. The port of name servers is fixed, so each
 /// test needs a loopback address of its own.
-fn serve_names(ip: &str, record: fn(&str, RecordType) -> Option<RData>) {
+fn serve_names(ip: &str, record: impl Fn(&str, RecordType) -> Option<RData> + Send + 'static) {
     let socket = UdpSocket::bind((ip, 53)).unwrap();
     thread::spawn(move || {
         let mut packet = [0; 4096];
@@ -61,18 +66,17 @@ fn start_with_files_in(dir: &TempDir, flags: &[&str]) -> Agent {
 fn changed_hosts_and_name_servers_are_used_at_once() {
     let dir = TempDir::new("names");
     let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| dir.file(name));
-    let seed = Agent::start("seed", &["--preset", "local"]);
-    let (_, port) = seed.addr.rsplit_once(':').unwrap();
+    let (_seed, ip, port) = start_seed();
     let mut node = start_with_files_in(&dir, &[]);
 
     let join = |host: &str| format!("join {host}:{port}");
     let error = node.ask(&join("one.test"), "error");
     assert!(error["error"].as_str().unwrap().contains("could not be resolved"), "{error}");
     node.event("error");
-    fs::write(&hosts, "127.0.0.1 one.test\n").unwrap();
+    fs::write(&hosts, format!("{ip} one.test\n")).unwrap();
     node.ask(&join("one.test"), "joined");
 
-    serve_names("127.99.53.53", |_, kind| (kind == RecordType::A).then_some(SEED_RECORD));
+    serve_names("127.99.53.53", move |_, kind| (kind == RecordType::A).then_some(RData::A(ip)));
     fs::write(&servers, "nameserver 127.99.53.53\n").unwrap();
     node.ask(&join("two.test"), "joined");
 }
@@ -80,22 +84,16 @@ fn changed_hosts_and_name_servers_are_used_at_once() {
 #[test]
 #[ignore = "needs root, to create a mount namespace"]
 fn short_names_follow_the_search_list_of_resolv_conf() {
-    static PORT: OnceLock<u16> = OnceLock::new();
-    fn service(host: &str) -> RData {
-        RData::SRV(SRV::new(0, 1, *PORT.wait(), Name::from_ascii(host).unwrap()))
-    }
-
-    serve_names("127.99.53.54", |name, kind| match (name, kind) {
-        ("seeds.stage.test." | "seeds.eu.stage.test.", RecordType::A) => Some(SEED_RECORD),
+    let (_seed, ip, port) = start_seed();
+    let service = move |host| RData::SRV(SRV::new(0, 1, port, Name::from_ascii(host).unwrap()));
+    serve_names("127.99.53.54", move |name, kind| match (name, kind) {
+        ("seeds.stage.test." | "seeds.eu.stage.test.", RecordType::A) => Some(RData::A(ip)),
         ("seeds.prod.test." | "seeds.eu.", RecordType::A) => Some(RData::A(A::new(127, 99, 0, 9))),
         ("_gossip._udp.stage.test.", RecordType::SRV) => Some(service("seeds.stage.test.")),
         ("_gossip._udp.prod.test.", RecordType::SRV) => Some(service("seeds.prod.test.")),
         _ => None,
     });
     let dir = TempDir::new("search-list");
-    let seed = Agent::start("seed", &["--preset", "local"]);
-    let (_, port) = seed.addr.rsplit_once(':').unwrap();
-    PORT.set(port.parse().unwrap()).unwrap();
     let mut node = start_with_files_in(&dir, &[]);
 
     let (host, dotted_host) = (&*format!("seeds:{port}"), &*format!("seeds.eu:{port}"));
