@@ -33,8 +33,12 @@ impl Answer {
 
 /// Starts an agent with an HTTP server. Also returns the server's address.
 pub(crate) fn start(name: &'static str, more: &[&str]) -> (Process, String) {
+    start_at(&any_port(), name, more)
+}
+
+pub(crate) fn start_at(bind: &str, name: &'static str, more: &[&str]) -> (Process, String) {
     let mut command = Command::new(program());
-    command.args(["--name", name, "--bind", &any_port(), "--json", "--preset", "local"]);
+    command.args(["--name", name, "--bind", bind, "--json", "--preset", "local"]);
     command.args(["--http", "127.0.0.1:0"]).args(more).env_remove("RUST_LOG");
     let (agent, ready) = Process::spawn_with(name, command);
     (agent, ready["http"].as_str().unwrap().to_owned())

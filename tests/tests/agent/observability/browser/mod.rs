@@ -178,7 +178,9 @@ fn rows_have_two_lines_and_show_everything_when_opened() {
         format!(r#"{{"version": "1.42.0", "shards": "{}", "last": "end"}}"#, "17,".repeat(60));
     let start = |number: usize, more: &[&str]| {
         let name = format!("payments-api-7d9f8-x2k{number:02}").leak();
-        start(name, &[&["--zone", "eu-west-1a", "--meta", &meta], more].concat())
+        let flags = [&["--zone", "eu-west-1a", "--meta", &meta], more].concat();
+        // The columns' widths depend on the address, and those of `any_port` vary in length.
+        super::http::start_at("127.0.0.1:0", name, &flags)
     };
     let (first, http) = start(0, &[]);
     let _others = Vec::from_iter((1..30).map(|number| start(number, &["--join", &first.addr])));
