@@ -206,6 +206,16 @@ async fn a_short_program_sends_its_event_or_fails_to_leave() {
     assert_eq!(events.names().await, ["from 2"]);
 }
 
+/// An event that stayed queued would make `first` busy 500 events later, and fail its leave.
+async fn assert_nothing_stays_queued(first: &Node, second: &Node) {
+    run_push_pulls(&[first, second]).await;
+    for _ in 0..2 {
+        send_events(first, 400, 0);
+        sleep(BOUND).await;
+    }
+    first.leave(BOUND).await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn neither_a_lone_members_backlog_nor_an_oversized_event_blocks_later_events() {
     let net = Net::new();
@@ -215,12 +225,7 @@ async fn neither_a_lone_members_backlog_nor_an_oversized_event_blocks_later_even
     send_events(&first, 200, 0);
 
     send_events(&first, 1, 8000);
-    run_push_pulls(&[&first, &second]).await;
-    for _ in 0..2 {
-        send_events(&first, 400, 0);
-        sleep(BOUND).await;
-    }
-    first.leave(BOUND).await.unwrap();
+    assert_nothing_stays_queued(&first, &second).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -353,12 +358,7 @@ async fn an_event_that_exceeds_only_the_transports_packets_blocks_nothing() {
     net.0.set_max_packet_bytes(1200);
     let [first, second] = net.pool_with(|config| config.max_event_bytes = 9000).await;
     send_events(&first, 1, 1250);
-    run_push_pulls(&[&first, &second]).await;
-    for _ in 0..2 {
-        send_events(&first, 400, 0);
-        sleep(BOUND).await;
-    }
-    first.leave(BOUND).await.unwrap();
+    assert_nothing_stays_queued(&first, &second).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -108,7 +108,8 @@ async fn an_urgent_replacement_does_not_wait_for_endless_bulk_senders() {
 
         let mut writers = JoinSet::new();
         for &priority in priorities {
-            let (node, relation) = (nodes[0].clone(), Relation::Named("x".into()));
+            let node = nodes[0].clone();
+            let relation = Relation::Named("x".into());
             writers
                 .spawn(async move { node.broadcast_with("v", relation, priority).await.unwrap() });
             sleep(SECOND / 10).await;

@@ -136,7 +136,7 @@ impl World {
         let replica = Arc::new(Replica { has_state, supplied, ..Replica::default() });
         let mut config = Config::wan(format!("n{number}"));
         config.protocol.zone = format!("z{}", number % 3);
-        // No periodic exchange may stand in for catch-up.
+        // A periodic exchange would hide a failure of catch-up.
         config.protocol.push_pull_interval = 86_400 * SECOND;
         change(&mut config);
 
@@ -152,7 +152,8 @@ impl World {
             node.join(addr(seed)).await.unwrap();
         }
 
-        let (reader, own) = (Arc::clone(&replica), node.clone());
+        let reader = Arc::clone(&replica);
+        let own = node.clone();
         tokio::spawn(async move {
             while let Some(message) = messages.next().await {
                 reader.add(item_of(&message.payload));
@@ -226,7 +227,8 @@ impl World {
     /// twice.
     pub(super) async fn converge(&self) {
         self.cluster.network().heal();
-        let (began, mut reunited) = (Instant::now(), Instant::now());
+        let began = Instant::now();
+        let mut reunited = began;
         let count = |replica: &Replica| replica.items.lock().unwrap().len();
         while self.present().any(|(_, replica)| count(replica) < self.written as usize) {
             if self.present().any(|(node, _)| node.member_count() < self.present().count()) {
