@@ -149,10 +149,12 @@ impl Membership {
         self.send_heads(to, &[own], CONFIRM);
     }
 
-    /// Replies to the peers that asked for confirmation, once we have caught up with them.
+    /// Replies to the peers that asked for confirmation, once we have caught up with them. After a
+    /// leave we no longer forward, so a peer that relied on us would lose its broadcasts.
     pub(super) fn confirm_heads(&mut self) {
         let UserBroadcasts { log, catch_up, .. } = &mut self.user;
-        let has = |(_, head): &mut (Peer, Head)| log.through(head.run) >= head.through;
+        let stays = !self.local.has_left();
+        let has = |(_, head): &mut (Peer, Head)| stays && log.through(head.run) >= head.through;
         for (peer, head) in Vec::from_iter(catch_up.owed_confirmations.extract_if(.., has)) {
             self.send_heads([peer], &[head], NO_FLAGS);
         }
@@ -197,8 +199,11 @@ impl Membership {
         let Some(sender) = self.members.get(heads.sender) else { return };
         let sender = Peer::of(&sender.node);
 
+        // The acks of a member that has left still carry heads, but it forwards nothing.
         let own = self.own_run();
-        if let Some(head) = heads.heads.iter().find(|head| head.run == own) {
+        if let Some(head) = heads.heads.iter().find(|head| head.run == own)
+            && self.is_live(&sender)
+        {
             self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
         }
 

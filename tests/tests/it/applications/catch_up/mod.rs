@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use memberlist::{BroadcastError, Config, LeaveError, Priority, Relation, SendError, WireFormat};
 use memberlist_tests::cluster::addr;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::world::{SECOND, SMALL, STATELESS, STEP, Setup, THREE, World, payload};
@@ -370,6 +371,28 @@ async fn broadcasts_just_before_a_leave_survive_a_brief_outage() {
         world.away = Some(0);
         sleep(STEP).await;
         world.converge().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn last_broadcasts_reach_the_few_members_that_stay_if_most_leave_at_once() {
+    for (size, is_quic) in [(3, false), (24, false), (10, true)] {
+        let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
+        let mut leaves = JoinSet::new();
+        for number in 1..size {
+            world.write(number, SMALL).await;
+            let leaving = world.members[number].0.clone();
+            leaves.spawn(async move {
+                leaving.leave(20 * SECOND).await.unwrap();
+                leaving.shutdown().await;
+            });
+        }
+        leaves.join_all().await;
+
+        let mut messages = world.messages(0);
+        messages.sort_unstable();
+        assert_eq!(messages, Vec::from_iter(0..world.written), "among {size}");
     }
 }
 
