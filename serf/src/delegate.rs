@@ -39,7 +39,7 @@ pub(crate) struct Shared {
     /// with the packets that we are offered, as it does over QUIC.
     packet_bytes: AtomicUsize,
     /// The protocol's limit for `packet_bytes`.
-    pub(crate) max_packet_bytes: usize,
+    max_packet_bytes: usize,
 }
 
 /// Uses tokio's clock, so that tests can pause it.

@@ -18,11 +18,12 @@ const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 impl<T: Transport> Serf<T> {
     /// Leaves the pool gracefully, so that others list this member as left.
     ///
-    /// The first half of `time` is for this member's last events.
+    /// The first half of `time` is for this member's last events. Serf's protocol has no receipts
+    /// for them, so an event counts as sent even if its packets are lost.
     ///
     /// # Errors
     /// Fails if the leave couldn't be announced in time. [`LeaveError::BroadcastsUnsent`] counts
-    /// the events that reached no member. The member has left anyway, and keeps sending them until
+    /// the events that were never sent. The member has left anyway, and keeps sending them until
     /// it's shut down, so calling this again helps while another member is live.
     pub async fn leave(&self, time: Duration) -> Result<(), LeaveError> {
         let (node, shared) = (&self.inner.node, &self.inner.shared);
@@ -90,10 +91,12 @@ impl<T: Transport> Serf<T> {
         // A join would undo an earlier leave.
         let is_needed =
             |pool: &Pool| !pool.is_leaving() && pool.has_own_event_above(shared.packet_bytes());
-        // The next gossip packet may show that the event fits after all.
+        // Gossip reaches everyone and a push/pull only one member, so first see if the event fits
+        // the next packets after all.
+        let protocol = &config.memberlist.protocol;
         let may_fit =
-            |pool: &Pool| is_needed(pool) && !pool.has_own_event_above(shared.max_packet_bytes);
-        let gossip_time = config.memberlist.protocol.gossip_interval.saturating_mul(2);
+            |pool: &Pool| is_needed(pool) && !pool.has_own_event_above(protocol.max_packet_bytes);
+        let gossip_time = protocol.gossip_interval.saturating_mul(2);
         self.wait_while(may_fit, gossip_time.min(limit / 4)).await;
 
         let mut peers = node.members();

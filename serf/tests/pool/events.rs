@@ -362,14 +362,24 @@ async fn an_event_that_exceeds_only_the_transports_packets_blocks_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leave_at_once_hands_over_events_that_only_fit_an_empty_packet() {
+async fn a_leave_hands_over_a_burst_of_events_that_only_fit_an_empty_packet() {
     let [first, second] = Net::new().pool_with(|config| config.max_event_bytes = 9000).await;
     let mut events = Events::of(&first);
     send_events(&second, 60, 1320);
-    let leaving = tokio::spawn(async move { second.leave(Duration::from_secs(10)).await });
-    sleep(Duration::from_millis(100)).await;
+    second.leave(Duration::from_secs(10)).await.unwrap();
     assert_eq!(events.names().await.len(), 60);
-    leaving.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_gossips_an_event_that_only_fits_an_empty_packet_to_everyone() {
+    let net = Net::new();
+    let [others @ .., last] = net.pool_with::<4>(|config| config.max_event_bytes = 9000).await;
+    let subscriptions = others.each_ref().map(Events::of);
+    send_events(&last, 1, 1320);
+    last.leave(Duration::from_secs(10)).await.unwrap();
+    for mut events in subscriptions {
+        assert_eq!(events.names().await, ["0"]);
+    }
 }
 
 /// Like QUIC, assures less than its paths turn out to carry.
