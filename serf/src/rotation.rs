@@ -74,6 +74,8 @@ impl<T: Transport> Serf<T> {
             KeyCommand::Remove(key) => {
                 self.check_no_failed_member()?;
                 self.check_removals(&[key.fingerprint()]).await?;
+                // That check skips a member that fails while it waits for the response.
+                self.check_no_failed_member()?;
             }
             KeyCommand::List | KeyCommand::Install(_) => {}
         }

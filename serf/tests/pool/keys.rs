@@ -11,7 +11,7 @@ use memberlist_serf::wire::{KeyRequest, KeyResponse, Message, Query, QueryRespon
 use memberlist_serf::{KeyCommand, KeysError, SendError, Status};
 use tokio::time::{sleep, timeout};
 
-use crate::net::{BOUND, Net, addr, delayed, wait_for};
+use crate::net::{BOUND, Net, addr, delayed, status, wait_for};
 
 fn key(byte: u8) -> SecretKey {
     SecretKey::from_bytes(&[byte; 32]).unwrap()
@@ -269,6 +269,20 @@ async fn keys_locks_out_no_failed_member_unless_forced() {
         assert!(first.forced_keys(&command).await.unwrap().is_complete());
     }
     assert_eq!(first.keyring().unwrap().keys(), [key(2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_locks_out_no_member_that_fails_during_the_check() {
+    let [first, _second, third] = Net::new().pool_with(with_first_key).await;
+    first.keys(&KeyCommand::Install(key(2))).await.unwrap();
+    first.keys(&KeyCommand::Use(key(2))).await.unwrap();
+    drop(third);
+
+    // Each check waits for the silent member, which therefore fails during one of them.
+    while status(&first, "n3") != Some(Status::Failed) {
+        first.checked_keys(&KeyCommand::Remove(key(1))).await.unwrap_err();
+    }
+    assert_eq!(first.keyring().unwrap().keys(), [key(2), key(1)]);
 }
 
 #[tokio::test(start_paused = true)]
