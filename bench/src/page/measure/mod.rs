@@ -8,7 +8,7 @@
 //! | `simulation`, `transports` | one after the other |
 //! | `partition` | all side by side |
 //! | `small-state` | side by side, 8 s apart; chitchat at 100 ms follows the others |
-//! | `large-state` | this library side by side, 20 s apart; chitchat one after the other |
+//! | `large-state` | side by side, 20 s apart |
 //! | `packet` | nine rounds, and the libraries alternate |
 
 mod calls;

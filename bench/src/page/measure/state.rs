@@ -84,14 +84,11 @@ impl Cluster {
     }
 
     fn add(self, outcome: &Outcome, results: &mut Results) -> Result<(), String> {
-        let has_note = |text| outcome.notes.iter().any(|note| note.contains(text));
-        if has_note("CPU-bound") && !results.cpu_bound.contains(&self.column) {
+        let is_cpu_bound = outcome.notes.iter().any(|note| note.contains("CPU-bound"));
+        if is_cpu_bound && !results.cpu_bound.contains(&self.column) {
             results.cpu_bound.push(self.column);
         }
         for (figure, name, factor) in self.figures() {
-            if figure == Figure::StateFill && has_note("preloaded") {
-                continue;
-            }
             let samples = outcome.samples.iter().filter(|(sampled, _)| *sampled == name);
             let values: Vec<_> = samples.map(|(_, value)| Some(value * factor)).collect();
             if values.is_empty() && !outcome.failed {
@@ -137,13 +134,11 @@ pub(super) fn small(results: &mut Results) -> Result<(), String> {
     measure(&[light, runs(Column::Chitchat100ms)], SMALL_STAGGER, results)
 }
 
+/// Leaves out chitchat, which is CPU-bound at this size, so its times aren't comparable.
 pub(super) fn large(results: &mut Results) -> Result<(), String> {
     let members = results.settings.large_state_members;
-    let cluster = |column| Cluster { column, members, has_partitions: false };
-    let mut batches = vec![vec![cluster(Column::Net); RUNS as usize]];
-    // One cluster of chitchat uses most of a core while it is idle.
-    batches.extend((0..RUNS).map(|_| vec![cluster(Column::Chitchat1s)]));
-    measure(&batches, LARGE_STAGGER, results)
+    let cluster = Cluster { column: Column::Net, members, has_partitions: false };
+    measure(&[vec![cluster; RUNS as usize]], LARGE_STAGGER, results)
 }
 
 #[cfg(test)]
@@ -157,7 +152,7 @@ mod tests {
         let samples = [("Change", 3.0), ("Change", 1.0), ("Change", 2.0), ("IdleCpu", 0.5)];
         let mut outcome = Outcome {
             samples: samples.map(|(name, value)| (json!(name), value)).to_vec(),
-            notes: vec!["the maps were preloaded".into(), "CPU-bound, it used 2 cores".into()],
+            notes: vec!["CPU-bound, it used 2 cores".into()],
             failed: true,
         };
         let mut results = empty();
@@ -166,10 +161,9 @@ mod tests {
         assert_eq!(run(Figure::StateChange), Some(Some(2.0)));
         assert_eq!(run(Figure::StateCpu), Some(Some(0.25)));
         assert_eq!(run(Figure::StateJoiner), Some(None));
-        assert_eq!(run(Figure::StateFill), None);
         assert_eq!(results.cpu_bound, [Column::Chitchat1s]);
 
         outcome.failed = false;
-        assert!(cluster.add(&outcome, &mut empty()).unwrap_err().contains("Joiner"));
+        assert!(cluster.add(&outcome, &mut empty()).unwrap_err().contains("Fill"));
     }
 }
