@@ -88,7 +88,7 @@ impl Membership {
         let origin = from.name.clone().unwrap_or(claimed);
         // If the copy overtook its sender's join, the application couldn't reply. Leave the message
         // to the slower stream.
-        if !self.members.get(&origin).is_some_and(|sender| sender.state().is_live()) {
+        if !self.members.is_live(&origin) {
             return;
         }
         let payload = Bytes::copy_from_slice(payload);

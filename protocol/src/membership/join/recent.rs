@@ -37,7 +37,7 @@ impl Membership {
     /// Starts tracking a joiner that is about to receive our member table.
     pub(super) fn note_joiner(&mut self, name: &NodeId, now: Instant) {
         // Existing members already receive gossip.
-        if self.members.get(name).is_some_and(|record| record.state().is_live()) {
+        if self.members.is_live(name) {
             return;
         }
 

@@ -111,7 +111,7 @@ impl Selector<'_> {
         let view = self.members.view();
         if let Some(known) = &self.topology.successors {
             let is_recent = self.now < known.found_at + self.config.gossip_interval;
-            let may_reuse = is_recent && known.names.iter().all(|name| self.is_live(name));
+            let may_reuse = is_recent && known.names.iter().all(|name| self.members.is_live(name));
             if known.view == view || may_reuse {
                 return known.names.clone();
             }
