@@ -81,6 +81,41 @@ fn heads_start_a_pull_only_if_a_member_sends_them() {
 }
 
 #[test]
+fn a_node_relays_broadcasts_after_a_leave_but_not_after_losing_its_name() {
+    for has_lost_name in [false, true] {
+        let mut one = node();
+        if has_lost_name {
+            one.healthy = true;
+            let twin = Extensions::own(&[], false, "", RunId([u8::MAX; 4]), None);
+            one.receive(1, &[Message::announcement(alive("n0", 9, 1), twin.as_bytes())]);
+            one.advance(secs(12));
+        } else {
+            one.machine.leave(one.now);
+        }
+        assert_eq!(one.machine.has_lost_name(), has_lost_name);
+        take_requests(&mut one);
+
+        one.receive(1, &[broadcast(1, BroadcastKind::Unique, b"small")]);
+        one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+        assert_eq!(one.machine.queued_broadcasts().1, usize::from(!has_lost_name));
+        assert_eq!(take_requests(&mut one).len(), usize::from(!has_lost_name));
+    }
+}
+
+#[test]
+fn a_pulled_broadcast_stays_on_offer_for_one_probe_timeout() {
+    let mut one = node();
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    assert!(!one.machine.is_handing_over(one.now));
+
+    let request = take_requests(&mut one).remove(0);
+    let entry = PulledEntry { sequence: 3, kind: BroadcastKind::Unique, age: ms(0), payload: b"x" };
+    answer(&mut one, &request, StreamResponse::CatchUp(response(None, vec![entry]).into()));
+    assert!(one.machine.is_handing_over(one.now + ms(499)));
+    assert!(!one.machine.is_handing_over(one.now + ms(500)));
+}
+
+#[test]
 fn pulls_that_bring_nothing_back_off() {
     for is_failure in [true, false] {
         let mut one = node();

@@ -78,6 +78,8 @@ pub(super) struct CatchUp {
     pub(super) unlogged_at: Option<Instant>,
     /// When a member that was unreachable last returned.
     pub(super) returned_at: Option<Instant>,
+    /// Until when members may need us for the pulled broadcasts that we have announced.
+    pub(super) offered_until: Option<Instant>,
 }
 
 impl CatchUp {
@@ -109,7 +111,6 @@ impl UserBroadcasts {
 
     pub(crate) fn note_leave(&mut self) {
         self.catch_up.has_joined = false;
-        self.catch_up.wants.clear();
     }
 
     /// Returns whether a head is beyond what we have.
@@ -134,7 +135,7 @@ impl UserBroadcasts {
 impl Membership {
     /// Remembers that a peer is ahead of us.
     pub(super) fn want_broadcasts(&mut self, peer: Peer, heads: Vec<Head>, is_sample: bool) {
-        if heads.is_empty() || self.local.has_left() || !self.own_record().catches_up() {
+        if heads.is_empty() || !self.own_record().catches_up() {
             return;
         }
         let catch_up = &mut self.user.catch_up;
@@ -159,8 +160,9 @@ impl Membership {
             return;
         }
         // A pulled broadcast that finds the application's queue full would be lost for good.
+        // Without our name we stay silent, but after a leave we still pull, to relay large ones.
         let room = self.app.message_room();
-        if room == 0 {
+        if room == 0 || self.has_lost_name() {
             return;
         }
         let Some(want) = self.next_want() else { return };

@@ -98,9 +98,14 @@ impl Membership {
         self.seek_confirmation(now);
     }
 
-    /// Returns whether this node may be the only one that has its last broadcasts.
+    /// Returns whether broadcasts could be lost if this node stopped now.
     #[doc(hidden)]
-    pub fn has_unconfirmed_broadcasts(&self) -> bool {
+    pub fn is_handing_over(&self, now: Instant) -> bool {
+        self.has_unconfirmed_broadcasts() || Some(now) < self.user.catch_up.offered_until
+    }
+
+    /// Returns whether this node may be the only one that has its last broadcasts.
+    fn has_unconfirmed_broadcasts(&self) -> bool {
         self.user.confirmed < self.user.last_logged && self.all_catch_up() && self.has_alive_peers()
     }
 
@@ -149,12 +154,10 @@ impl Membership {
         self.send_heads(to, &[own], CONFIRM);
     }
 
-    /// Replies to the peers that asked for confirmation, once we have caught up with them. After a
-    /// leave we no longer forward, so a peer that relied on us would lose its broadcasts.
+    /// Replies to the peers that asked for confirmation, once we have caught up with them.
     pub(super) fn confirm_heads(&mut self) {
         let UserBroadcasts { log, catch_up, .. } = &mut self.user;
-        let stays = !self.local.has_left();
-        let has = |(_, head): &mut (Peer, Head)| stays && log.through(head.run) >= head.through;
+        let has = |(_, head): &mut (Peer, Head)| log.through(head.run) >= head.through;
         for (peer, head) in Vec::from_iter(catch_up.owed_confirmations.extract_if(.., has)) {
             self.send_heads([peer], &[head], NO_FLAGS);
         }
@@ -163,6 +166,7 @@ impl Membership {
     /// Sends heads that a pull has advanced to the receivers of a round.
     pub(super) fn announce_heads(&mut self, heads: &[Head], now: Instant) {
         if !heads.is_empty() {
+            self.user.catch_up.offered_until = Some(now + self.config.probe_timeout);
             let to = self.round_receivers(false, now);
             self.send_heads(to, heads, NO_FLAGS);
         }
@@ -199,11 +203,8 @@ impl Membership {
         let Some(sender) = self.members.get(heads.sender) else { return };
         let sender = Peer::of(&sender.node);
 
-        // The acks of a member that has left still carry heads, but it forwards nothing.
         let own = self.own_run();
-        if let Some(head) = heads.heads.iter().find(|head| head.run == own)
-            && self.is_live(&sender)
-        {
+        if let Some(head) = heads.heads.iter().find(|head| head.run == own) {
             self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
         }
 

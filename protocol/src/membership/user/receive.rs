@@ -4,7 +4,8 @@
 //! forwards it. In Go, only the original sender sends a broadcast, and Serf adds the forwarding.
 //!
 //! The application sees each broadcast at most once, however late a duplicate arrives (see `seen`).
-//! Each member forwards it once, for up to [`MAX_HOPS`] hops.
+//! Each member forwards it once, for up to [`MAX_HOPS`] hops. A node that has left still does,
+//! because a broadcast would otherwise end there when many members leave at once.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -31,7 +32,7 @@ impl Membership {
         if !self.take_broadcast(from, &id, broadcast, now, now) {
             return;
         }
-        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.local.has_left() {
+        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.has_lost_name() {
             return;
         }
 

@@ -1,13 +1,14 @@
 //! Members get the broadcasts that they have missed, and large ones, in virtual time.
 
+mod leave;
 mod world;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use memberlist::{BroadcastError, Config, LeaveError, Priority, Relation, SendError, WireFormat};
+use memberlist::memory::LinkConfig;
+use memberlist::{BroadcastError, Config, Finding, Priority, Relation, SendError, WireFormat};
 use memberlist_tests::cluster::addr;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::world::{SECOND, SMALL, STATELESS, STEP, Setup, THREE, World, payload};
@@ -194,31 +195,21 @@ async fn one_whole_state_covers_what_no_log_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_broadcasts_reach_a_joiner_and_survive_their_origins_leave() {
-    for setup in STATELESS.variants() {
-        let mut world = setup.start().await;
-        world.add_member(world.last()).await;
-        world.write(world.last(), 2600).await;
-        world.converge().await;
-
-        world.write(1, LARGEST).await;
-        world.members[1].0.leave(5 * SECOND).await.unwrap();
-        world.members[1].0.shutdown().await;
-        world.away = Some(1);
-        world.converge().await;
-        // Each member has pulled one copy of each, and the origins none.
-        let copies = world.total(|stats| stats.broadcasts_pulled + stats.broadcasts_repeated).await;
-        assert_eq!(copies, 2 * setup.size as u64 - 1, "{setup:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_leave_fails_if_no_member_has_pulled_a_large_broadcast() {
+async fn blocked_streams_are_reported_and_only_delay_a_large_broadcast() {
     let mut world = STATELESS.start().await;
-    world.cut_off(|number| number == 0);
+    let open = LinkConfig { delay: STEP / 2, ..LinkConfig::default() };
+    world.cluster.network().set_default_link(LinkConfig { streams_ok: false, ..open });
     world.write(0, 2600).await;
-    let left = world.members[0].0.leave(5 * SECOND).await;
-    assert!(matches!(left, Err(LeaveError::BroadcastsUnsent { unsent: 1, .. })), "{left:?}");
+    world.write(0, SMALL).await;
+    sleep(60 * SECOND).await;
+    for number in [1, 2] {
+        assert_eq!(world.messages(number), [1]);
+        let findings = world.members[number].0.health().await.unwrap().findings;
+        assert!(findings.contains(&Finding::StreamsBlocked("n0".parse().unwrap())), "{findings:?}");
+    }
+
+    world.cluster.network().set_default_link(open);
+    world.converge().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -356,47 +347,6 @@ async fn queued_broadcasts_are_sent_after_rounds_are_disabled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn broadcasts_just_before_a_leave_survive_a_brief_outage() {
-    for setup in STATELESS.variants() {
-        let mut world = setup.start().await;
-        world.cut_off(|number| number == 0);
-        for _ in 0..20 {
-            world.write(0, SMALL).await;
-        }
-        let leaving = world.members[0].0.clone();
-        tokio::spawn(async move {
-            leaving.leave(10 * SECOND).await.unwrap();
-            leaving.shutdown().await;
-        });
-        world.away = Some(0);
-        sleep(STEP).await;
-        world.converge().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn last_broadcasts_reach_the_few_members_that_stay_if_most_leave_at_once() {
-    for (size, is_quic) in [(3, false), (24, false), (10, true)] {
-        let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
-        let mut leaves = JoinSet::new();
-        for number in 1..size {
-            world.write(number, SMALL).await;
-            let leaving = world.members[number].0.clone();
-            leaves.spawn(async move {
-                leaving.leave(20 * SECOND).await.unwrap();
-                leaving.shutdown().await;
-            });
-        }
-        leaves.join_all().await;
-
-        let mut messages = world.messages(0);
-        messages.sort_unstable();
-        assert_eq!(messages, Vec::from_iter(0..world.written), "among {size}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_member_asks_a_second_log_if_the_first_is_a_newcomers() {
     for heal_delay in 0..8 {
         let mut world = STATELESS.start().await;
@@ -451,27 +401,6 @@ async fn constant_replacements_cause_no_duplicates_of_other_broadcasts() {
     sleep(10 * SECOND).await;
     let messages = world.messages(1);
     assert_eq!(messages.iter().filter(|item| *item % 5001 == 5000).count(), 12);
-}
-
-#[tokio::test(start_paused = true)]
-async fn restarted_members_confirm_a_leavers_last_broadcast_without_a_second_request() {
-    for phase in 0..8 {
-        let mut world = STATELESS.start().await;
-        world.write(0, SMALL).await;
-        sleep(40 * SECOND).await;
-        for number in [1, 2] {
-            world.members[number].0.leave(5 * SECOND).await.unwrap();
-            world.members[number].0.shutdown().await;
-            world.members[number] = world.start(number, 0, |_| {}).await;
-        }
-        sleep(10 * SECOND + phase * STEP).await;
-
-        world.write(0, SMALL).await;
-        let began = Instant::now();
-        world.members[0].0.leave(10 * SECOND).await.unwrap();
-        assert!(began.elapsed() < SECOND, "{:?} in phase {phase}", began.elapsed());
-        assert_eq!([1, 2].map(|number| world.messages(number)), [[1], [1]]);
-    }
 }
 
 #[tokio::test(start_paused = true)]
