@@ -40,7 +40,7 @@ const FREQUENT_WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns whether the process that sent a run is still a member.
 pub(super) fn is_running(members: &Members, run: &Run) -> bool {
-    let listed = members.get(&run.origin).filter(|record| record.state().is_live());
+    let listed = members.get_live(&run.origin);
     listed.is_some_and(|record| record.node.run_id() == Some(RunId::new(run.epoch)))
 }
 
