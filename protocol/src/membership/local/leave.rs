@@ -2,8 +2,8 @@
 //!
 //! A node leaves by announcing its own death. Other members mark it *left* rather than *dead*, and
 //! neither suspect it nor reconnect to it. The node stops refuting, probing, suspecting and
-//! starting exchanges, but still answers pings, and resends the leave message to members that keep
-//! pinging it.
+//! syncing. It still relays user broadcasts, answers pings, and resends the leave message to
+//! members that keep pinging it.
 //!
 //! Two differences from Go:
 //!

@@ -21,7 +21,7 @@ use crate::message::{Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::run_id::RunId;
 use crate::wire::PacketWriter;
-use crate::wire::catch_up::{CONFIRM, Head, Heads, NO_FLAGS, RunKey, SAMPLE, decode, encode};
+use crate::wire::catch_up::{CONFIRM, Head, Heads, LEFT, NO_FLAGS, RunKey, SAMPLE, decode, encode};
 
 /// How long pings and acks carry a head.
 const SHOWN_FOR: Duration = Duration::from_secs(25);
@@ -132,8 +132,7 @@ impl Membership {
         if heads.is_empty() || !self.catches_up(to) {
             return;
         }
-        let heads = Heads { sender: self.local.id(), flags: SAMPLE, heads };
-        if writer.push(&Message::Heads(&encode(&heads))) {
+        if writer.push(&Message::Heads(&self.encode_heads(heads, SAMPLE))) {
             self.stats.count_sent(MessageKind::Heads);
         }
     }
@@ -182,12 +181,16 @@ impl Membership {
         let count = (self.io.largest_part_bytes() / 2 / HEAD_BYTES).clamp(1, MAX_HEADS);
         let to = Vec::from_iter(to.into_iter().filter(|to| self.catches_up(to)));
         for heads in heads.chunks(count).take(MAX_PACKETS) {
-            let body = encode(&Heads { sender: self.local.id(), flags, heads: heads.to_vec() });
-            let body = Bytes::from(body);
+            let body = Bytes::from(self.encode_heads(heads.to_vec(), flags));
             for to in &to {
                 self.send_later(to.clone(), Outgoing::Heads { body: body.clone() });
             }
         }
+    }
+
+    fn encode_heads(&self, heads: Vec<Head>, flags: u8) -> Vec<u8> {
+        let flags = if self.local.has_left() { flags | LEFT } else { flags };
+        encode(&Heads { sender: self.local.id(), flags, heads })
     }
 
     pub(super) fn catches_up(&self, peer: &Peer) -> bool {
@@ -204,7 +207,8 @@ impl Membership {
         let sender = Peer::of(&sender.node);
 
         let own = self.own_run();
-        if let Some(head) = heads.heads.iter().find(|head| head.run == own) {
+        let stays = heads.flags & LEFT == 0;
+        if let Some(head) = heads.heads.iter().find(|head| stays && head.run == own) {
             self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
         }
 

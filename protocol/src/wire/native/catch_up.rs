@@ -15,6 +15,8 @@ pub(crate) const NO_FLAGS: u8 = 0;
 pub(crate) const SAMPLE: u8 = 1;
 /// The receiver of these heads should reply once it has their broadcasts.
 pub(crate) const CONFIRM: u8 = 2;
+/// The sender of these heads has left. It may stop at any time, so they confirm no broadcast.
+pub(crate) const LEFT: u8 = 4;
 
 /// Identifies one run of one origin.
 pub(crate) type RunKey = [u8; 8];

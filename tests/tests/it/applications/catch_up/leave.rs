@@ -58,26 +58,18 @@ async fn broadcasts_just_before_a_leave_survive_a_brief_outage() {
     }
 }
 
-/// Lets all but the first `staying` members broadcast, and leave together after `delay`. Returns
-/// how long the leaves took.
-async fn leave_together(
-    world: &mut World,
-    staying: usize,
-    len: usize,
-    delay: Duration,
-) -> Duration {
-    for number in staying..world.members.len() {
+/// Lets all members but the first broadcast, and leave together after `delay`.
+async fn leave_with_broadcasts(world: &mut World, len: usize, delay: Duration) {
+    for number in 1..world.members.len() {
         world.write(number, len).await;
     }
     sleep(delay).await;
 
-    let began = Instant::now();
-    let leaves = world.members[staying..].iter().map(async |(node, _)| {
+    let leaves = world.members[1..].iter().map(async |(node, _)| {
         node.leave(20 * SECOND).await.unwrap();
         node.shutdown().await;
     });
     join_all(leaves).await;
-    began.elapsed()
 }
 
 async fn assert_the_first_member_gets_all(world: &World, case: impl Debug) {
@@ -93,7 +85,7 @@ async fn small_broadcasts_reach_the_only_member_that_stays_if_all_others_leave_a
     for (size, is_quic) in [(3, false), (24, false), (10, true)] {
         let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
         set_round_trip(&world.cluster, 2 * SECOND);
-        leave_together(&mut world, 1, SMALL, Duration::ZERO).await;
+        leave_with_broadcasts(&mut world, SMALL, Duration::ZERO).await;
         assert_the_first_member_gets_all(&world, size).await;
     }
 }
@@ -104,18 +96,24 @@ async fn large_broadcasts_survive_the_leave_of_the_members_that_have_confirmed_t
     for (size, is_quic) in [(3, false), (24, false), (10, true)] {
         for delay in [Duration::ZERO, 2 * STEP] {
             let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
-            leave_together(&mut world, 1, 2600, delay).await;
+            leave_with_broadcasts(&mut world, 2600, delay).await;
             assert_the_first_member_gets_all(&world, (size, delay)).await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_cluster_leaves_quickly_after_broadcasting() {
-    for (len, limit) in [(SMALL, 3 * SECOND), (2600, 5 * SECOND)] {
-        let mut world = Setup { size: 12, ..STATELESS }.start().await;
-        let elapsed = leave_together(&mut world, 0, len, Duration::ZERO).await;
-        assert!(elapsed < limit, "{elapsed:?} with {len} bytes");
+async fn two_leaving_members_wait_for_the_third_while_it_is_briefly_cut_off() {
+    for (len, is_quic) in [(SMALL, false), (2600, false), (2600, true)] {
+        let mut world = Setup { is_quic, ..STATELESS }.start().await;
+        world.cut_off(|number| number == 0);
+        let network = world.cluster.network().clone();
+        tokio::spawn(async move {
+            sleep(5 * STEP).await;
+            network.heal();
+        });
+        leave_with_broadcasts(&mut world, len, Duration::ZERO).await;
+        assert_the_first_member_gets_all(&world, (len, is_quic)).await;
     }
 }
 
