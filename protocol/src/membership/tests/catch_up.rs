@@ -81,25 +81,30 @@ fn heads_start_a_pull_only_if_a_member_sends_them() {
 }
 
 #[test]
-fn a_node_relays_broadcasts_after_a_leave_but_not_after_losing_its_name() {
-    for has_lost_name in [false, true] {
-        let mut one = node();
-        if has_lost_name {
-            one.healthy = true;
-            let twin = Extensions::own(&[], false, "", RunId([u8::MAX; 4]), None);
-            one.receive(1, &[Message::announcement(alive("n0", 9, 1), twin.as_bytes())]);
-            one.advance(secs(12));
-        } else {
-            one.machine.leave(one.now);
-        }
-        assert_eq!(one.machine.has_lost_name(), has_lost_name);
-        take_requests(&mut one);
+fn a_node_relays_broadcasts_after_a_leave() {
+    let mut one = node();
+    one.machine.leave(one.now);
+    one.receive(1, &[broadcast(1, BroadcastKind::Unique, b"small")]);
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    assert_eq!(one.machine.queued_broadcasts().1, 1);
+    assert_eq!(take_requests(&mut one).len(), 1);
+}
 
-        one.receive(1, &[broadcast(1, BroadcastKind::Unique, b"small")]);
-        one.receive(1, &[Message::Heads(&heads_of("n1"))]);
-        assert_eq!(one.machine.queued_broadcasts().1, usize::from(!has_lost_name));
-        assert_eq!(take_requests(&mut one).len(), usize::from(!has_lost_name));
-    }
+#[test]
+fn a_node_that_has_lost_its_name_retries_no_pull() {
+    let mut one = node();
+    one.healthy = true;
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    let pull = take_requests(&mut one).remove(0);
+
+    let twin = Extensions::own(&[], false, "", RunId([u8::MAX; 4]), None);
+    one.receive(1, &[Message::announcement(alive("n0", 9, 1), twin.as_bytes())]);
+    one.advance(secs(12));
+    assert!(one.machine.has_lost_name());
+
+    fail(&mut one, &pull);
+    assert_eq!(one.machine.stats().broadcast_pulls_failed, 1);
+    assert_eq!(one.machine.stats().broadcast_pulls, 1);
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Membership {
         if !self.take_broadcast(from, &id, broadcast, now, now) {
             return;
         }
-        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.has_lost_name() {
+        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 {
             return;
         }
 
