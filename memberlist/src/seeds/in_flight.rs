@@ -28,7 +28,7 @@ impl<K: PartialEq, V> InFlight<K, V> {
 
     fn find_or_add(&self, key: K) -> Arc<Slot<V>> {
         let mut running = lock(&self.0);
-        running.retain(|(_, slot)| slot.strong_count() > 0);
+        running.retain(|(_, slot)| slot.upgrade().is_some_and(|slot| !is_finished(&slot)));
         let same = running.iter().find(|(other, _)| *other == key);
         if let Some(slot) = same.and_then(|(_, slot)| slot.upgrade()) {
             return slot;
@@ -37,5 +37,26 @@ impl<K: PartialEq, V> InFlight<K, V> {
         let slot = Arc::default();
         running.push((key, Arc::downgrade(&slot)));
         slot
+    }
+}
+
+/// Returns whether everyone who waited has the result. The reference count can't tell, because a
+/// guard unlocks its slot before it releases it.
+fn is_finished<V>(slot: &Slot<V>) -> bool {
+    slot.try_lock().is_ok_and(|result| result.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_result_is_not_reused_while_its_thread_is_still_releasing_the_slot() {
+        let lookups = InFlight::default();
+        let mut slot = lookups.slot("a").await;
+        *slot = Some(1);
+        let _releasing = Arc::clone(OwnedMutexGuard::mutex(&slot));
+        drop(slot);
+        assert_eq!(*lookups.slot("a").await, None);
     }
 }
