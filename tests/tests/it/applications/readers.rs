@@ -64,6 +64,69 @@ async fn a_stop_gives_up_on_a_stuck_reader_and_can_be_cancelled() {
     }
 }
 
+async fn send_backlog(from: &TestNode, count: usize) {
+    for _ in 0..count {
+        from.broadcast("news").await.unwrap();
+    }
+    sleep(3 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_broadcasts_delays_a_stop_by_at_most_the_limit() {
+    for (work, leave_timeout, limit) in [
+        (100 * MS, 60 * SECOND, 5 * SECOND),
+        (100 * MS, 6 * SECOND, 3 * SECOND),
+        (4 * SECOND, 60 * SECOND, 5 * SECOND),
+    ] {
+        for site in Site::both() {
+            let (nodes, messages) = site.three_with_inbox().await;
+            let counts = read(messages, work);
+            send_backlog(&nodes[1], 300).await;
+            send_orders(&nodes[2], 1).await;
+            nodes[0].leave(leave_timeout).await.unwrap();
+
+            let began = Instant::now();
+            let read_order = async {
+                memberlist_tests::until("the order is read", || counts.reliable.load(Relaxed) == 1)
+                    .await;
+                began.elapsed()
+            };
+            let (took, ()) = tokio::join!(read_order, nodes[0].shutdown());
+            // Before it waits for the reader, the node stays for four round trips.
+            let limit = limit + if site.is_wan { 600 * MS } else { 10 * MS };
+            assert!(took <= limit, "{work:?}, WAN: {}: {took:?}", site.is_wan);
+            assert_eq!(counts.others.load(Relaxed) as u64 + nodes[0].drops().messages, 300);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_reliable_messages_cost_no_broadcasts_at_a_stop() {
+    let (nodes, mut messages) = Site::lan().three_with_inbox().await;
+    send_orders(&nodes[1], 20).await;
+    send_backlog(&nodes[1], 10).await;
+    send_orders(&nodes[1], 1).await;
+    let reading = async {
+        let mut count = 0;
+        while let Some(message) = messages.next().await {
+            count += 1;
+            sleep(if message.reliable { SECOND } else { 10 * MS }).await;
+        }
+        count
+    };
+    assert_eq!(tokio::join!(reading, stop(&nodes[0])).0, 31);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_loop_that_stops_the_node_itself_still_gets_the_backlog() {
+    let (nodes, mut messages) = Site::lan().three_with_inbox().await;
+    send_backlog(&nodes[1], 10).await;
+    send_orders(&nodes[1], 1).await;
+    messages.next().await.unwrap();
+    stop(&nodes[0]).await;
+    assert_eq!(futures::StreamExt::count(messages).await, 10);
+}
+
 struct OnlyEvents;
 
 impl Delegate for OnlyEvents {}
