@@ -36,7 +36,7 @@ impl Membership {
         let member = Peer::named(record.node.addr, name.clone());
         let incarnation = record.incarnation;
         let purpose = Purpose::Reconnect { member: name.clone() };
-        self.show_record(member, DisputedRecord::Gone(incarnation, purpose), now);
+        self.show_record(member, DisputedRecord::Dead(incarnation, purpose), now);
         self.watch_for_return(name.clone(), now);
     }
 }

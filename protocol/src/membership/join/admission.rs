@@ -17,6 +17,7 @@ use std::time::Instant;
 use super::Joins;
 use crate::error::ExchangeError;
 use crate::membership::event::Event;
+use crate::membership::io::outgoing::Report;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::table::extension;
 use crate::membership::table::members::{Record, Tenancy};
@@ -253,10 +254,10 @@ impl Membership {
     fn ping_owner(&mut self, to: Peer, claim: Option<Box<Node>>, left: u32, now: Instant) {
         let known = to.name.as_ref().and_then(|name| self.members.known(name.as_str()));
         // If the owner was wrongly declared dead, the ping lets it refute.
-        let suspected_at =
-            known.filter(|known| known.state.is_gone()).map(|known| known.incarnation);
+        let gone = known.filter(|known| known.state.is_gone());
+        let report = gone.map(|known| Report::Failed(known.incarnation));
         let expiry = now + self.config.probe_timeout;
-        self.send_ping(to, suspected_at, expiry, Purpose::Owner { claim, left: left - 1 });
+        self.send_ping(to, report, expiry, Purpose::Owner { claim, left: left - 1 });
     }
 
     pub(crate) fn owner_answered(&mut self, owner: &Peer, claim: Option<Box<Node>>) {

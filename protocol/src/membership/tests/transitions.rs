@@ -231,7 +231,47 @@ fn a_left_member_at_another_address_is_asked_to_refute_its_leave() {
     one.receive(2, &[dead("n1", 3, "n1"), Message::Alive(alive("n1", 9, 1))]);
     let ping = one.sent_first(MessageKind::Ping).remove(0);
     assert_eq!((ping.to.addr, one.state(1)), (addr(9), Some(NodeState::Left)));
-    assert!(ping.messages().contains(&suspect("n1", 3, "n0")), "{:?}", ping.messages());
+    assert!(ping.messages().contains(&suspect("n1", 3, "n1")), "{:?}", ping.messages());
+}
+
+#[test]
+fn a_left_member_is_shown_its_leave_when_it_pings_or_was_reaped() {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.receive(2, &[dead("n1", 3, "n1")]);
+    let is_shown = |one: &mut SingleNode| {
+        one.sent().iter().any(|sent| sent.messages().contains(&suspect("n1", 3, "n1")))
+    };
+    one.receive(1, &[ping(7, "n1", 1)]);
+    assert!(is_shown(&mut one));
+
+    one.healthy = true;
+    one.advance(secs(40));
+    assert_eq!(one.state(1), None);
+    one.receive(2, &[Message::Alive(alive("n1", 1, 1))]);
+    assert!(is_shown(&mut one));
+}
+
+#[test]
+fn the_leave_of_an_earlier_run_is_refuted_as_a_leave_wherever_it_ran() {
+    let refuted = |one: &mut SingleNode| {
+        let accusations = one.events().into_iter().filter_map(|event| match event {
+            Event::Refuted { accusation, .. } => Some(accusation),
+            _ => None,
+        });
+        (accusations.collect::<Vec<_>>(), one.machine.health_score())
+    };
+
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.receive(1, &[suspect("n0", 3, "n0")]);
+    assert_eq!(refuted(&mut one), (vec![NodeState::Left], 0));
+
+    for host in [0, 9] {
+        let mut one = SingleNode::with_members(quiet(), 2);
+        let mut earlier = record(0, 3, NodeState::Left);
+        earlier.node.addr = addr(host);
+        one.machine.merge_record(&earlier, one.now);
+        assert_eq!(refuted(&mut one), (vec![NodeState::Left], 0), "host {host}");
+    }
 }
 
 #[test]
