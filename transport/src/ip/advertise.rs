@@ -90,15 +90,28 @@ pub(super) fn choose_now(bound: Local, network: Option<IpNet>, past: Past) -> io
     let all = interfaces()?;
     let Some(network) = network else { return Ok(choose(bound, &all, &routes, past)) };
 
-    // The user has chosen this network, so it leads to the members even on a container bridge.
-    let inside = all.iter().filter(|it| network.contains(&it.ip));
-    let inside = Vec::from_iter(inside.map(|it| Interface { is_virtual: false, ..it.clone() }));
-    let choice = choose(bound, &inside, &routes, past);
+    let choice = choose(bound, &within(network, &all), &routes, past);
     if choice.interface.is_some() {
         return Ok(choice);
     }
     let listed = Vec::from_iter(all.iter().map(|it| it.ip.to_string())).join(", ");
     Err(not_in_network(network, bound, &format!("this host has {listed}")))
+}
+
+/// Returns the address that `network` was written with, as in `10.9.0.11/24`, if this machine has
+/// it, and otherwise all its addresses in that network.
+fn within(network: IpNet, all: &[Interface]) -> Vec<Interface> {
+    let is_typed = all.iter().any(|interface| interface.ip == network.addr());
+    let is_wanted = |ip| if is_typed { ip == network.addr() } else { network.contains(&ip) };
+    let mut inside: Vec<_> = all.iter().filter(|it| is_wanted(it.ip)).cloned().collect();
+
+    // If only container bridges match, the user has chosen one, so don't warn that it's unreachable.
+    if inside.iter().all(|interface| interface.is_virtual) {
+        for interface in &mut inside {
+            interface.is_virtual = false;
+        }
+    }
+    inside
 }
 
 pub(super) fn not_in_network(network: IpNet, bound: Local, advice: &str) -> io::Error {
@@ -382,6 +395,22 @@ mod tests {
         assert_eq!(chosen(v4, &docker[..3], &[]), "172.17.0.1");
         // A bridge that the default route uses counts as an ordinary interface.
         assert_eq!(chosen(v4, &docker, &["172.17.0.1"]), "172.17.0.1");
+    }
+
+    #[test]
+    fn a_network_only_filters_and_a_typed_address_wins() {
+        let all = ["docker0|10.88.0.1", "198.51.100.7", "10.9.0.21", "10.9.0.11"].map(interface);
+        for (network, expected) in [
+            ("10.0.0.0/8", "10.9.0.21"),
+            ("10.88.0.0/16", "10.88.0.1"),
+            ("10.9.0.11/24", "10.9.0.11"),
+            ("10.88.0.1/8", "10.88.0.1"),
+            ("10.9.0.99/24", "10.9.0.21"),
+        ] {
+            let inside = within(network.parse().unwrap(), &all);
+            let choice = choose(bound("0.0.0.0:7946"), &inside, &[], Past::default());
+            assert_eq!((&*choice.ip.to_string(), choice.reach), (expected, Reach::Private));
+        }
     }
 
     #[test]

@@ -64,6 +64,7 @@ impl AdvertisedAddr {
     }
 
     /// Like [`new`](Self::new), but chooses only addresses in `network`, unless `wanted` is given.
+    /// If `network` is one of the machine's addresses with its prefix, that address is chosen.
     ///
     /// # Errors
     /// Also fails if the socket has no address in that network.
