@@ -1,7 +1,7 @@
 //! Validates the encryption config before a node starts.
 
 use memberlist_protocol::keys::KeyId;
-use memberlist_security::{SecretKey, durable};
+use memberlist_security::{Fingerprint, SecretKey, durable};
 use memberlist_transport::RateLimit;
 
 use super::state::summary::Summary;
@@ -32,15 +32,18 @@ pub(crate) fn check_keyring_file(config: &Config) -> Result<(), StartError> {
 }
 
 impl Encryption {
-    /// Records the fingerprints of the `configured` keys next to the keyring file. Returns `false`
-    /// instead if they have replaced the recorded ones, and this node has never had any of them, so
-    /// that the file would silently override them. Only for the agent, and not a stable API.
+    /// Records the fingerprints of the `configured` keys next to the keyring file. Only for the
+    /// agent, and not a stable API.
+    ///
+    /// # Errors
+    /// Returns a key that is new since the last record, and that this node has never had, because
+    /// the file would silently override it.
     #[doc(hidden)]
-    pub fn record_configured_keys(&self, configured: &[SecretKey]) -> bool {
+    pub fn record_configured_keys(&self, configured: &[SecretKey]) -> Result<(), Fingerprint> {
         let file = side_file::CONFIGURED;
-        let Some(path) = &self.keyring_file else { return true };
+        let Some(path) = &self.keyring_file else { return Ok(()) };
         if configured.is_empty() || file.check_directory(path).is_err() {
-            return true;
+            return Ok(());
         }
 
         let recorded = file.read(path);
@@ -50,17 +53,15 @@ impl Encryption {
         known.extend(self.keyring.list().iter().map(|key| key.fingerprint));
         known.extend(history.records.iter().map(|(key, _)| *key));
 
-        // Recording an unknown key would let it replace its neighbours at the next start.
-        let accepted = configured.iter().map(SecretKey::fingerprint);
-        let accepted = accepted.filter(|key| !has_record || known.contains(key));
-        let lines = String::from_iter(accepted.map(|key| format!("{key}\n")));
-        if lines.is_empty() {
-            return false;
+        let configured = configured.iter().map(SecretKey::fingerprint);
+        if has_record && let Some(unknown) = configured.clone().find(|key| !known.contains(key)) {
+            return Err(unknown);
         }
+        let lines: String = configured.map(|key| format!("{key}\n")).collect();
         if lines != recorded {
             file.write(path, &lines, &RateLimit::default());
         }
-        true
+        Ok(())
     }
 }
 

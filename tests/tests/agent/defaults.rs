@@ -140,12 +140,19 @@ fn a_changed_key_that_the_keyring_file_would_override_is_refused() {
     agent.ask(&format!("keys rotate {third}"), "keys");
     drop(agent);
 
-    // Listing the new key next to the old one doesn't install it either.
-    drop(Agent::start("a", &["--keyring", &ring, "--key", &unknown, "--key", KEY]));
-    let output = run_to_end(&["--bind", &any_port(), "--keyring", &ring, "--key", &unknown]);
-    let error = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{error}");
-    assert!(error.contains("delete that file") && error.contains("stolen_key.md"), "{error}");
+    // A new key next to a known one wouldn't be installed either.
+    for keys in [&[KEY, &unknown][..], &[&unknown, KEY], &[&unknown]] {
+        let mut command = Command::new(program());
+        command.args(["--json", "--bind", &any_port(), "--keyring", &ring]);
+        command.args(keys.iter().flat_map(|key| ["--key", key]));
+        let mut refused = Agent::spawn_client("a", command);
+        let log = refused.log.take().unwrap();
+        assert_eq!(refused.end().0.code(), Some(2));
+        let error: String = log.iter().collect();
+        let advice = ["keys rotate --file", "delete the keyring file", "stolen_key.md"];
+        assert!(advice.iter().all(|text| error.contains(text)), "{error}");
+        assert!(error.contains(&fingerprint(&unknown)) && !error.contains(&unknown), "{error}");
+    }
 
     // These are recorded, in the history, and held.
     for known in [KEY, &second, &third] {
@@ -155,8 +162,9 @@ fn a_changed_key_that_the_keyring_file_would_override_is_refused() {
 
     // Without a record, as after an upgrade, any key starts. It's recorded from then on.
     fs::remove_file(dir.file("ring.configured")).unwrap();
-    drop(start(&unknown));
-    drop(start(&unknown));
+    for _ in 0..2 {
+        drop(Agent::start("a", &["--keyring", &ring, "--key", &unknown, "--key", KEY]));
+    }
 
     fs::remove_file(&ring).unwrap();
     drop(start(&keygen(&[])));
