@@ -2,27 +2,29 @@
 
 use std::time::Duration;
 
-use memberlist_protocol::{ExchangeError, Finding, Membership};
+use memberlist_protocol::{Finding, Membership};
 use memberlist_transport::{Backoff, Transport, lock};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::join::failure::unreachable_seeds;
+use super::join::failure::{obstacle, unreachable_seeds};
+use super::leave::wait_while;
 use super::{Inner, Memberlist};
-use crate::error::{Closed, NotReady, WaitError};
+use crate::error::{Closed, NotReady, SeedResult, WaitError};
 
 const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the other seeds can still reject a node after it has found its first peer.
 const OTHER_SEEDS_GRACE: Duration = Duration::from_secs(2);
-/// How long a lone node retries its seeds before it counts as the first of its cluster.
-const FIRST_NODE_DELAY: Duration = Duration::from_secs(5);
 
 /// # Readiness
 impl<T: Transport> Memberlist<T> {
     /// Checks whether this node should take traffic. Call this from your readiness route.
     ///
     /// A node is ready once it has joined. It's also ready if no seed responds, since it may be the
-    /// cluster's first node, and after its peers have crashed. For alerts, use
+    /// cluster's first node, and after its peers have left or crashed. For alerts, use
     /// [`health`](Self::health) instead.
+    ///
+    /// A lone node whose seeds are all names that have never resolved isn't ready for its first
+    /// 35 s, because DNS may have cached a failed lookup. It retries at least every 2 s meanwhile.
     ///
     /// # Errors
     /// Returns why the node isn't ready.
@@ -56,13 +58,15 @@ impl<T: Transport> Memberlist<T> {
     /// [settled](Self::wait_until_settled) with their member state, and its delegate must have
     /// [merged](Self::wait_for_remote_states) the application state received so far.
     ///
-    /// If no seed responds to its first attempt, a lone node retries for another 5 s before it
-    /// counts as the first of its cluster. If its only seeds are its own advertised or loopback
-    /// address, it's ready immediately, so a seed's host name must resolve to the running members
-    /// from the start.
+    /// If no seed responds to its first attempt, a lone node retries for another 5 s, and gives the
+    /// last attempt up to `protocol.probe_timeout`. It then counts as the first of its cluster,
+    /// unless a seed has responded meanwhile: that join must finish, however long its state takes.
+    /// If the node's only seeds are its own advertised or loopback address, it's ready immediately,
+    /// so a host name that resolves to it must also resolve to the running members.
     ///
-    /// Allow more time than `protocol.stream_timeout`, which an attempt on an unresponsive seed can
-    /// take. After a crash, the wait lasts until the cluster has released this node's name.
+    /// Allow more than 35 s if the seeds are names that may not resolve yet. An attempt on an
+    /// unresponsive seed can take `protocol.stream_timeout`. After a crash, the wait lasts until
+    /// the cluster has released this node's name.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -94,11 +98,13 @@ impl<T: Transport> Memberlist<T> {
             reason => WaitError::NotReady { reason, waited: max_time },
         };
         let check = || async {
+            // Check this first, so that the other checks see a join that ends in between.
+            let first_node = self.inner.check_first_node().await;
             self.readiness().await.map_err(not_ready)?;
             if self.member_count() > 1 {
                 self.check_settled(max_time).await
             } else {
-                self.inner.check_first_node().map_err(not_ready)
+                first_node.map_err(not_ready)
             }
         };
         repeat(check, max_time, not_ready(NotReady::Joining)).await?;
@@ -213,10 +219,16 @@ impl Inner {
             return Ok(());
         }
 
-        let is_past_grace = hub.first_peer_at().is_some_and(|at| at.elapsed() >= OTHER_SEEDS_GRACE);
+        let first_peer_at = hub.first_peer_at();
+        let is_past_grace = first_peer_at.is_some_and(|at| at.elapsed() >= OTHER_SEEDS_GRACE);
         let attempts: Vec<_> = match seeds.results.as_ref().filter(|_| has_tried_all) {
-            Some(results) => results.iter().flat_map(|seed| &seed.attempts).collect(),
-            None if members > 1 && is_past_grace => seeds.attempts.iter().collect(),
+            Some(results) => {
+                if first_peer_at.is_none() && seeds.awaits_dns(self.shared.probe_timeout) {
+                    self.check_reached(results)?;
+                }
+                results.iter().flat_map(|seed| &seed.attempts).collect()
+            }
+            None if is_past_grace => seeds.attempts.iter().collect(),
             None => return Err(NotReady::Joining),
         };
 
@@ -225,7 +237,7 @@ impl Inner {
         let listed = if members > 1 { hub.live_members() } else { Vec::new() };
         let rejections: Vec<_> = (attempts.into_iter())
             .filter(|attempt| listed.iter().all(|member| member.addr() != attempt.addr))
-            .filter_map(|attempt| attempt.result.as_ref().err().filter(|it| has_responded(it)))
+            .filter_map(|attempt| obstacle(attempt, first_peer_at.is_some()))
             .collect();
         seeds.has_joined = has_tried_all && members > rejections.len().max(1);
         match rejections.first() {
@@ -234,13 +246,33 @@ impl Inner {
         }
     }
 
-    /// Checks that a lone node has given its seeds enough time.
-    fn check_first_node(&self) -> Result<(), NotReady> {
+    /// Checks that a lone node has given its seeds enough time, and that none has responded. Waits
+    /// if the last attempts are running.
+    async fn check_first_node(&self) -> Result<(), NotReady> {
+        let hub = &self.shared.hub;
+        let last_try_at = lock(&self.seed_tasks).last_try_at().filter(|at| *at <= Instant::now());
+        if let Some(at) = last_try_at {
+            let is_trying = || hub.live_count() == 1 && !lock(&self.seed_tasks).has_finished(at);
+            wait_while(at + self.shared.probe_timeout, is_trying).await;
+        }
+        if self.has_join_response() {
+            return Err(NotReady::Joining);
+        }
+
+        // A seed's result only includes these attempts once all its addresses were tried.
         let seeds = lock(&self.seed_tasks);
-        if seeds.tried_at.is_some_and(|at| at.elapsed() >= FIRST_NODE_DELAY) {
+        let was_member = hub.first_peer_at().is_some();
+        if let Some(error) = seeds.attempts.iter().find_map(|it| obstacle(it, was_member)) {
+            return Err(NotReady::Rejected(error.clone()));
+        }
+        if last_try_at.is_some() {
             return Ok(());
         }
-        let results = seeds.results.as_ref().ok_or(NotReady::Joining)?;
+        self.check_reached(seeds.results.as_ref().ok_or(NotReady::Joining)?)
+    }
+
+    /// Checks that no seed could lead to another node on a later attempt.
+    fn check_reached(&self, results: &[SeedResult]) -> Result<(), NotReady> {
         let own = self.transport.advertise_addr();
         let silent = self.shared.hub.with_left_seeds(|left| unreachable_seeds(results, own, left));
 
@@ -252,13 +284,6 @@ impl Inner {
         let finding = silent.or(balancer.map(|text| Finding::SeedsUnreachable(text.into())));
         finding.map_or(Ok(()), |finding| Err(NotReady::Retrying(finding)))
     }
-}
-
-/// Returns whether a process at the seed's address caused the error, so that this node isn't the
-/// first one. In Go's format, a busy seed responds with `Refused`.
-fn has_responded(error: &ExchangeError) -> bool {
-    error.is_rejection()
-        || matches!(error, ExchangeError::Busy { .. } | ExchangeError::Refused { .. })
 }
 
 #[cfg(test)]

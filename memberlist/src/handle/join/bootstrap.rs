@@ -9,6 +9,9 @@
 //!   members, and has not left.
 //! - When one seed is due, all idle ones are tried with it, because they may have formed separate
 //!   clusters.
+//! - Readiness depends on two exceptions to the backoff. The seeds are
+//!   tried once more just before the node counts as its cluster's first, and often while none of
+//!   their names has resolved.
 //! - The task ends with the node, and does not keep the node alive.
 
 use std::sync::{Arc, Weak};
@@ -34,6 +37,8 @@ use crate::handle::Inner;
 use crate::log::node_span;
 
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+/// The backoff while a new node waits for its seeds' names to resolve. With jitter, it's below 2 s.
+const DNS_BACKOFF: Duration = Duration::from_millis(1500);
 /// How often running attempts are checked for rejections. The delay gives another seed time to
 /// admit us.
 const REJECTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -63,6 +68,29 @@ struct Retry {
     due: Option<Instant>,
 }
 
+/// An attempt that is running.
+#[derive(Clone, Copy)]
+struct Started {
+    /// The seed's position.
+    at: usize,
+    began: Instant,
+    jitter: f64,
+    /// For an extra attempt, when the regular one is due.
+    regular: Option<Instant>,
+}
+
+impl Retry {
+    /// Schedules the attempt that follows `ended`.
+    fn schedule(&mut self, ended: Started, awaits_dns: bool) {
+        let due = match ended.regular {
+            Some(due) => due,
+            None if awaits_dns => ended.began + DNS_BACKOFF.mul_f64(ended.jitter),
+            None => Instant::now() + self.backoff.next_delay().mul_f64(ended.jitter),
+        };
+        self.due = Some(due);
+    }
+}
+
 struct Retries {
     seeds: Vec<String>,
     /// One for each seed.
@@ -70,6 +98,8 @@ struct Retries {
     /// The first attempts are made even if the node is no longer alone, because the application
     /// may be waiting for their results.
     is_first: bool,
+    /// When all seeds were last tried afresh, which tells whether the last try is still to come.
+    restarted_at: Instant,
     /// `None` while the node has members and no attempt runs.
     progress: Option<Progress>,
     rng: StdRng,
@@ -77,9 +107,10 @@ struct Retries {
 
 impl Retries {
     fn new(seeds: Vec<String>, longest: Duration, rng: StdRng) -> Self {
-        let retry =
-            Retry { backoff: Backoff::new(FIRST_BACKOFF, longest), due: Some(Instant::now()) };
-        Self { each: vec![retry; seeds.len()], seeds, is_first: true, progress: None, rng }
+        let now = Instant::now();
+        let retry = Retry { backoff: Backoff::new(FIRST_BACKOFF, longest), due: Some(now) };
+        let each = vec![retry; seeds.len()];
+        Self { each, seeds, is_first: true, restarted_at: now, progress: None, rng }
     }
 
     /// Makes the attempts that are due, until none is running. Returns when to call this again.
@@ -88,29 +119,35 @@ impl Retries {
         let mut rejection_check = Instant::now() + REJECTION_CHECK_INTERVAL;
         loop {
             let is_wanted = std::mem::take(&mut self.is_first) || is_alone(node);
-            if is_wanted && self.next_due().is_some_and(|due| due <= Instant::now()) {
+            let now = Instant::now();
+            // The last try replaces unanswered attempts, because their dials have backed off and
+            // would miss a seed that has just started.
+            let restarts = is_wanted && self.take_last_try(node, now) && !node.has_join_response();
+            if restarts {
+                running.clear();
+            }
+            if restarts || (is_wanted && self.next_due().is_some_and(|due| due <= now)) {
                 self.progress.get_or_insert_with(|| Progress::begin(node, self.seeds.len()));
-                let jitter = self.jitter();
-                for (at, retry) in self.each.iter_mut().enumerate() {
-                    if retry.due.take().is_some() {
-                        let attempt = attempt(node, self.seeds[at].clone());
-                        running.push(attempt.map(move |result| (at, jitter, result)));
-                    }
+                for started in self.start(now, restarts) {
+                    let attempt = attempt(node, self.seeds[started.at].clone());
+                    running.push(attempt.map(move |result| (started, result)));
                 }
             }
 
-            let next = self.next_due().filter(|_| is_wanted);
+            let next = self.next_due().into_iter().chain(self.last_try(node)).min();
+            let next = next.filter(|_| is_wanted);
             if running.is_empty() {
+                lock(&node.seed_tasks).idle_at = Some(now);
                 return Ok(next.unwrap_or_else(|| self.rest(node)));
             }
             tokio::select! {
                 biased;
-                Some((at, jitter, result)) = running.next() => {
-                    let retry = &mut self.each[at];
-                    retry.due = Some(Instant::now() + retry.backoff.next_delay().mul_f64(jitter));
+                Some((ended, result)) = running.next() => {
                     if let Some(progress) = &mut self.progress {
-                        progress.note_result(node, &self.seeds, at, result?);
+                        progress.note_result(node, &self.seeds, ended.at, result?);
                     }
+                    let awaits_dns = lock(&node.seed_tasks).awaits_dns(Duration::ZERO);
+                    self.each[ended.at].schedule(ended, awaits_dns);
                 }
                 () = sleep_until(rejection_check) => {
                     if let Some(progress) = &mut self.progress {
@@ -121,6 +158,33 @@ impl Retries {
                 () = sleep_until(next.unwrap_or(rejection_check)) => {}
             }
         }
+    }
+
+    /// Marks the idle seeds as running, or all of them if this `restarts` their attempts.
+    fn start(&mut self, began: Instant, restarts: bool) -> Vec<Started> {
+        let jitter = self.jitter();
+        let mut started = Vec::new();
+        for (at, retry) in self.each.iter_mut().enumerate() {
+            let due = retry.due.take();
+            if restarts || due.is_some() {
+                let regular = due.filter(|due| restarts && *due > began);
+                started.push(Started { at, began, jitter, regular });
+            }
+        }
+        started
+    }
+
+    fn last_try(&self, node: &Inner) -> Option<Instant> {
+        lock(&node.seed_tasks).last_try_at().filter(|at| *at > self.restarted_at)
+    }
+
+    /// Returns `true` once, when the last try is due.
+    fn take_last_try(&mut self, node: &Inner, now: Instant) -> bool {
+        let is_due = self.last_try(node).is_some_and(|at| at <= now);
+        if is_due {
+            self.restarted_at = now;
+        }
+        is_due
     }
 
     fn next_due(&self) -> Option<Instant> {
@@ -167,12 +231,19 @@ pub(super) fn is_alone(node: &Inner) -> bool {
 }
 
 impl Inner {
+    /// Returns whether another node has responded to a join that is still running.
+    pub(crate) fn has_join_response(&self) -> bool {
+        self.shared.sent_joins.has_response(self.transport.advertise_addr())
+    }
+
     /// Replaces the seeds, and restarts the tasks that use them.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);
-        let SeedTasks { current, results, attempts, tried_at, tasks, rng, runtime, .. } =
-            &mut *running;
-        *tried_at = tried_at.filter(|_| *current == seeds);
+        if running.current != seeds {
+            running.tried_at = None;
+            running.resolved_at = None;
+        }
+        let SeedTasks { current, results, attempts, tasks, rng, runtime, .. } = &mut *running;
         current.clone_from(&seeds);
         // Dropping the old set aborts its tasks.
         *tasks = JoinSet::new();

@@ -12,10 +12,21 @@ use crate::seeds::mistakes::mistake_in;
 /// How many seeds or addresses a finding lists.
 const MAX_NAMED: usize = 8;
 
-pub(super) fn rejection<'a>(attempts: impl IntoIterator<Item = &'a Attempt>) -> Option<Finding> {
-    let mut errors = attempts.into_iter().filter_map(|attempt| attempt.result.as_ref().err());
-    let rejection = errors.find(|error| error.is_rejection())?;
-    Some(Finding::JoinRejected(rejection.to_string().into()))
+/// Returns the attempt's error if it shows that a cluster is running without this node.
+///
+/// A node that `was_member` is alone because its peers have left or failed. A peer that is still
+/// leaving, or that hangs during a transfer, is then no sign of such a cluster.
+pub(crate) fn obstacle(attempt: &Attempt, was_member: bool) -> Option<&ExchangeError> {
+    let error = attempt.result.as_ref().err()?;
+    let is_obstacle = match error {
+        _ if has_left(attempt) => !was_member,
+        // In Go's format, a busy seed responds with `Refused`.
+        ExchangeError::Busy { .. } | ExchangeError::Refused { .. } => true,
+        _ if error.is_rejection() => true,
+        ExchangeError::StateTooLarge { .. } => !was_member,
+        _ => attempt.has_response && !was_member,
+    };
+    is_obstacle.then_some(error)
 }
 
 pub(super) fn has_left(attempt: &Attempt) -> bool {

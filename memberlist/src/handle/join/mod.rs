@@ -16,14 +16,15 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt};
-use memberlist_protocol::{Member, NodeId, Peer};
+use memberlist_protocol::{Finding, Member, NodeId, Peer};
 use memberlist_transport::lock;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::command::Command;
 use crate::driver::own_address::check_address;
@@ -140,8 +141,15 @@ impl Inner {
     fn note_rejection(&self, results: &[SeedResult]) {
         let attempts = || results.iter().flat_map(|seed| &seed.attempts);
         let rejection =
-            if attempts().any(reached_a_member) { None } else { failure::rejection(attempts()) };
+            if attempts().any(reached_a_member) { None } else { self.rejection(attempts()) };
         self.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
+    }
+
+    fn rejection<'a>(&self, attempts: impl IntoIterator<Item = &'a Attempt>) -> Option<Finding> {
+        let was_member = self.shared.hub.first_peer_at().is_some();
+        let mut causes = attempts.into_iter().filter_map(|it| failure::obstacle(it, was_member));
+        let rejection = causes.find(|error| error.is_rejection())?;
+        Some(Finding::JoinRejected(rejection.to_string().into()))
     }
 
     /// An `automatic` join never undoes a leave.
@@ -165,6 +173,7 @@ impl Inner {
             };
             if automatic {
                 self.shared.hub.note_seed_lookup(&seed, position, &addrs);
+                lock(&self.seed_tasks).resolved_at.get_or_insert_with(Instant::now);
             }
             attempts.extend(self.join_any(addrs, read.name.as_ref(), automatic).await?);
             next = position + 1;
@@ -241,6 +250,8 @@ impl Inner {
         // Dropping `_alive` cancels the join.
         let (_alive, cancelled) = oneshot::channel();
         let peer = Peer { addr, name };
+        // Hold this until the attempt is recorded, so that a readiness check sees one of the two.
+        let response = self.shared.sent_joins.watch(addr);
         let answer = self
             .shared
             .commands
@@ -255,7 +266,8 @@ impl Inner {
         let is_own = by == Some(&self.shared.context.own);
         let was_known =
             by.is_some_and(|by| known.iter().any(|m| m.state.is_live() && m.id() == by));
-        let attempt = Attempt { addr, result: answer.map(|answered| answered.records), is_own };
+        let result = answer.map(|answered| answered.records);
+        let attempt = Attempt { addr, result, is_own, has_response: response.load(Relaxed) };
         if automatic {
             let attempts = &mut lock(&self.seed_tasks).attempts;
             attempts.retain(|former| former.addr != addr);

@@ -71,9 +71,9 @@ impl Progress {
             return;
         }
         let tasks = lock(&node.seed_tasks);
-        let urgent = failure::rejection(tasks.attempts.iter().filter(|it| !failure::has_left(it)));
+        let urgent = node.rejection(tasks.attempts.iter().filter(|it| !failure::has_left(it)));
         let is_urgent = urgent.is_some();
-        let rejection = urgent.or_else(|| failure::rejection(&tasks.attempts));
+        let rejection = urgent.or_else(|| node.rejection(&tasks.attempts));
         drop(tasks);
 
         if rejection.is_some() {

@@ -1,16 +1,20 @@
 //! `readiness` and `wait_until_ready`, on a LAN and over QUIC with WAN delays.
 
-use std::sync::Mutex;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::{Builder, Bytes, Config, Delegate, Encryption, NotReady, WaitError};
+use memberlist::protocol::ExchangeError;
+use memberlist::{Builder, Bytes, Config, Delegate, Encryption, NotReady, WaitError, WireFormat};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::keyring;
 use memberlist_tests::{Cluster, Setup, TestNode};
 use tokio::time::{Instant, sleep};
 
+use super::requests::noise;
 use super::site::{MS, SECOND, Site};
 
 const LONG: Duration = Duration::from_secs(120);
@@ -58,7 +62,7 @@ async fn a_first_node_retries_its_silent_seeds_for_five_seconds() {
         let reason = missing_after(&node, 3 * SECOND).await;
         assert!(reason.to_string().contains(&addr(1).to_string()), "{reason}");
         node.wait_until_ready(LONG).await.unwrap();
-        assert!((5 * SECOND..6 * SECOND).contains(&tried.elapsed()), "{:?}", tried.elapsed());
+        assert!((5 * SECOND..=6 * SECOND).contains(&tried.elapsed()), "{:?}", tried.elapsed());
         node.set_seeds([addr(0), addr(1)]).unwrap();
         node.seed_results().await.unwrap();
         node.wait_until_ready(MS).await.unwrap();
@@ -71,16 +75,203 @@ async fn a_first_node_retries_its_silent_seeds_for_five_seconds() {
 
 #[tokio::test(start_paused = true)]
 async fn a_seed_that_starts_during_the_retries_is_joined_first() {
-    for site in Site::both() {
+    let cases = [2 * SECOND, 4900 * MS].map(|delay| Site::both().map(|site| (site, delay)));
+    for (site, delay) in cases.into_iter().flatten() {
         let node = site.start_with_seeds(0, &[1]).await;
         node.seed_results().await.unwrap();
         let late = async {
-            sleep(2 * SECOND).await;
+            sleep(delay).await;
             site.start_with_seeds(1, &[]).await
         };
         let members = async { node.wait_until_ready(LONG).await.map(|()| node.member_count()) };
-        assert_eq!(tokio::join!(members, late).0, Ok(2));
+        assert_eq!(tokio::join!(members, late).0, Ok(2), "{delay:?}, WAN: {}", site.is_wan);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_that_boots_during_an_unanswered_dial_is_joined_first() {
+    let site = Site::lan();
+    site.cluster.network().vanish(addr(1));
+    let node = site.start_with_seeds(0, &[1]).await;
+    node.seed_results().await.unwrap();
+    sleep(4900 * MS).await;
+
+    let _seed = site.start_with_seeds(1, &[]).await;
+    node.wait_until_ready(LONG).await.unwrap();
+    assert_eq!(node.member_count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_try_does_not_postpone_the_regular_retries() {
+    let site = Site::lan();
+    let node = site.start_with_seeds(0, &[1]).await;
+    node.wait_until_ready(LONG).await.unwrap();
+
+    // The fourth attempt is due after 7 s, with a quarter of jitter.
+    let _seed = site.start_with_seeds(1, &[]).await;
+    node.wait_for_members(2, 4 * SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_seed_delays_a_first_node_by_at_most_a_probe_timeout() {
+    for hangs_from in [Duration::ZERO, 4 * SECOND] {
+        for site in Site::both() {
+            let hang = async {
+                sleep(hangs_from).await;
+                site.cluster.network().bind(addr(1)).unwrap()
+            };
+            let wait = async {
+                let node = site.start_with_seeds(0, &[1]).await;
+                node.seed_results().await.unwrap();
+                let tried = Instant::now();
+                node.wait_until_ready(LONG).await.unwrap();
+                (tried.elapsed(), node.settings().await.unwrap().probe_timeout)
+            };
+            let (_hung, (took, probe_timeout)) = tokio::join!(biased; hang, wait);
+            assert!(took <= 5 * SECOND + probe_timeout + 10 * MS, "{took:?}");
+        }
+    }
+}
+
+/// Has an application state, and counts the bytes that it has merged.
+#[derive(Default)]
+struct Store {
+    state: Bytes,
+    merged: AtomicUsize,
+}
+
+impl Delegate for Store {
+    fn local_state(&self, _: bool) -> Bytes {
+        self.state.clone()
+    }
+
+    fn merge_remote_state(&self, state: Bytes, _: bool) {
+        self.merged.fetch_max(state.len(), Relaxed);
+    }
+}
+
+const STATE_BYTES: usize = 300_000;
+
+/// Starts node 1 with a state that takes 15 s to send.
+async fn start_slow_seed(site: &Site, mut builder: Builder) -> TestNode {
+    builder = builder.delegate(Store { state: noise(1, STATE_BYTES), ..Store::default() });
+    site.cluster.network().set_bandwidth(addr(1), Some(STATE_BYTES as u64 / 15));
+    site.start(1, builder).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_lasts_while_a_late_seed_sends_its_state() {
+    for site in Site::both() {
+        let store = Arc::<Store>::default();
+        let mut builder = site.builder(0).shared_delegate(store.clone());
+        builder.config().seeds = vec![addr(0).to_string(), addr(1).to_string()];
+        let node = site.start(0, builder).await;
+        node.seed_results().await.unwrap();
+
+        let _seed = start_slow_seed(&site, site.builder(1)).await;
+        node.wait_until_ready(LONG).await.unwrap();
+        assert_eq!((node.member_count(), store.merged.load(Relaxed)), (2, STATE_BYTES));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_seed_whose_transfer_stalls_has_responded() {
+    let site = Site::lan();
+    let _seed = start_slow_seed(&site, site.builder(1)).await;
+    let node = site.start_with_seeds(0, &[1]).await;
+    sleep(5 * SECOND).await;
+    site.cluster.network().vanish(addr(1));
+
+    let reason = missing_after(&node, 18 * SECOND).await;
+    assert!(matches!(reason, NotReady::Rejected(ExchangeError::Timeout { .. })), "{reason}");
+    // The next attempt gets no response at all.
+    node.wait_until_ready(LONG).await.unwrap();
+}
+
+fn in_go_format(site: &Site, number: usize, seeds: &[usize]) -> Builder {
+    let mut builder = site.builder(number);
+    builder.config().protocol.wire_format = WireFormat::Hashicorp;
+    builder.config().encryption = Some(Encryption::new(keyring(&[1])));
+    builder.config().seeds = seeds.iter().map(|seed| addr(*seed).to_string()).collect();
+    builder
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_is_too_large_fails_the_wait_on_either_side() {
+    for (seeds_of_owner, seeds_of_other) in [(&[][..], &[1][..]), (&[0], &[])] {
+        let site = Site::lan();
+        let (owner, other) = tokio::join!(
+            start_slow_seed(&site, in_go_format(&site, 1, seeds_of_owner)),
+            site.start(0, in_go_format(&site, 0, seeds_of_other)),
+        );
+        let joiner = if seeds_of_owner.is_empty() { other.clone() } else { owner.clone() };
+        let reason = missing_after(&joiner, LONG).await;
+        assert!(
+            matches!(reason, NotReady::Rejected(ExchangeError::StateTooLarge { .. })),
+            "{reason}"
+        );
+        assert!(joiner.readiness().await.is_err());
+    }
+}
+
+async fn assert_stays_ready(node: &TestNode, case: &str) {
+    for _ in 0..600 {
+        assert_eq!(node.readiness().await, Ok(()), "{case}");
+        sleep(100 * MS).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_with_a_large_state_stays_ready_while_its_peer_hangs() {
+    let site = Site::lan();
+    let _peer = site.start(1, in_go_format(&site, 1, &[])).await;
+    let store = Store { state: noise(1, STATE_BYTES), ..Store::default() };
+    let node = site.start(0, in_go_format(&site, 0, &[1]).delegate(store)).await;
+    node.wait_until_ready(LONG).await.unwrap();
+
+    site.cluster.network().freeze(addr(1));
+    assert_stays_ready(&node, "hung").await;
+    assert_eq!(node.member_count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_member_stays_ready_and_healthy_while_its_peer_leaves() {
+    for linger in [0, 1, 4, 20].map(|it| it * SECOND) {
+        for site in Site::both() {
+            let node = site.start_with_seeds(0, &[0, 1]).await;
+            let peer = site.start_with_seeds(1, &[0, 1]).await;
+            sleep(15 * SECOND).await;
+
+            let case = format!("{linger:?}, WAN: {}", site.is_wan);
+            let stop = async {
+                peer.leave(10 * SECOND).await.unwrap();
+                sleep(linger).await;
+                let health = node.health().await.unwrap();
+                assert!(health.is_healthy(), "{case}: {health}");
+                peer.shutdown().await;
+            };
+            tokio::join!(assert_stays_ready(&node, &case), stop);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_member_stays_ready_during_its_first_attempt_on_a_silent_seed() {
+    let site = Site::lan();
+    let peer = site.start_with_seeds(1, &[]).await;
+    let _silent = site.cluster.network().bind(addr(2)).unwrap();
+    let node = site.start_with_seeds(0, &[1, 2]).await;
+    sleep(3 * SECOND).await;
+    tokio::join!(assert_stays_ready(&node, "silent"), peer.leave(5 * SECOND)).1.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_is_not_ready_while_its_seed_is_leaving() {
+    let site = Site::lan();
+    let [seed, ..] = &site.three(site.builder(0)).await;
+    seed.leave(10 * SECOND).await.unwrap();
+    let node = site.start_with_seeds(3, &[0]).await;
+    assert!(matches!(missing_after(&node, 20 * SECOND).await, NotReady::Rejected(_)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,3 +13,4 @@ mod rejections;
 mod seeds;
 mod slow_seeds;
 mod splits;
+mod unresolved_seeds;

@@ -55,7 +55,7 @@ impl NameServer {
         self.set(name, RecordType::AAAA, v6);
     }
 
-    fn queries(&self) -> (usize, usize) {
+    pub(super) fn queries(&self) -> (usize, usize) {
         *self.queries.lock().unwrap()
     }
 
