@@ -27,8 +27,9 @@
 //! The end of the input does not stop the agent.
 //!
 //! `quit`, SIGINT, SIGTERM and SIGHUP stop the agent. SIGHUP arrives when the terminal closes. The
-//! agent first sends a leave message to the cluster. A SIGINT or SIGTERM during this time stops it
-//! at once.
+//! agent first sends a leave message to the cluster, and prints its last lines, all within 15 s. A
+//! SIGINT or SIGTERM after the first second of this time stops it at once. If lines remain, their
+//! number goes to standard error.
 //!
 //! The agent also stops if standard output is a pipe and its reader closes it. It prints the reason
 //! to standard error. If standard output cannot be written for another reason, such as a full disk,
@@ -57,57 +58,45 @@ mod http;
 mod node;
 mod output;
 mod serf;
+mod stop;
 mod text_file;
 mod version;
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use memberlist::{AnyTransport, Builder, Config, Memberlist, StartError, WireFormat};
 use memberlist_serf::Serf;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
-use tracing::warn;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::cli::Task;
 use crate::cli::args::Args;
 use crate::cli::refusal::Refusal;
 use crate::cli::settings::Settings;
 use crate::control::server::Socket;
-use crate::control::{Stop, stdin};
-use crate::http::{Http, Server};
+use crate::control::stdin;
+use crate::http::Http;
 use crate::node::events::{report_events, report_messages, report_startup_key};
 use crate::node::log::{LogLevel, print_error, start_logging};
 use crate::node::signals::Signals;
 use crate::node::tls::Reloader;
 use crate::node::{About, Agent};
+use crate::output::Output;
 use crate::output::report::Report;
-use crate::output::{Output, Writer};
 use crate::serf::tags::TagsFile;
+use crate::stop::Running;
 
 /// The exit status if the start, the node or a write has failed, or if a stop didn't wait for the
 /// leave message.
 const FAILED: u8 = 1;
-/// The longest time to write the last lines. The reader of the output may have stopped reading.
-const LAST_LINES: Duration = Duration::from_secs(1);
-/// The longest time for the event handlers that still have to run when the agent stops.
-const LAST_HANDLERS: Duration = Duration::from_secs(10);
 
 /// A node that has started, with its tasks.
 struct Started {
     node: Memberlist<AnyTransport>,
     pool: Option<Serf<AnyTransport>>,
-    /// Reports messages, or the events of the pool.
-    messages: JoinHandle<()>,
+    /// Has the task that reports messages, or the events of the pool.
+    reporters: JoinSet<()>,
     handlers: Option<JoinHandle<()>>,
-}
-
-/// The tasks that end with the node.
-struct Tasks {
-    reporters: [JoinHandle<()>; 2],
-    handlers: Option<JoinHandle<()>>,
-    page: Option<Server>,
 }
 
 /// Runs the program: reads the command line, and returns the exit status.
@@ -165,7 +154,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     let (output, writer) = Output::start(args.json).map_err(|error| error.to_string())?;
     let label = config.label.clone();
     let first_key = config.encryption.as_ref().map(|encryption| encryption.keyring.primary());
-    let Started { node, pool, messages, handlers } =
+    let Started { node, pool, mut reporters, handlers } =
         start(args, config, transport, &output).await?;
     let reloader = node
         .transport()
@@ -187,8 +176,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
 
     let events = node.subscribe();
     report_startup_key(&node, first_key, &output).await;
-    let reporters =
-        [tokio::spawn(report_events(events, node.name().to_owned(), output.clone())), messages];
+    reporters.spawn(report_events(events, node.name().to_owned(), output.clone()));
     if let Some(reloader) = &reloader {
         reloader.watch(output.clone());
     }
@@ -198,8 +186,8 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     #[cfg(unix)]
     node::systemd::report_stopping();
     drop(socket);
-    let status = end(agent, stop, &mut signals, &output, Tasks { reporters, handlers, page }).await;
-    Ok(finish(&output, writer).await.unwrap_or(status))
+    let running = Running { agent: &agent, output, writer, reporters, handlers, page };
+    Ok(running.stop(stop, &mut signals).await)
 }
 
 /// Starts the node, and the task that reports messages. With `memberlist-agent serf`, it is a
@@ -211,25 +199,26 @@ async fn start(
     output: &Output,
 ) -> Result<Started, String> {
     let output = output.clone();
+    let mut reporters = JoinSet::new();
     if args.is_serf {
         let config = args.serf.config(config, args.wire.tags());
-        let started =
-            serf::pool::start(transport, config, args.serf.handlers().to_vec(), output).await;
-        let (pool, [messages, handlers]) = started.map_err(|error| match error {
+        let started = serf::pool::start(transport, config, args.serf.handlers().to_vec()).await;
+        let (pool, events, handlers) = started.map_err(|error| match error {
             memberlist_serf::StartError::Memberlist(error) => {
                 describe(&error, WireFormat::Hashicorp)
             }
             error => error.to_string(),
         })?;
         let node = pool.memberlist().clone();
-        return Ok(Started { node, pool: Some(pool), messages, handlers: Some(handlers) });
+        reporters.spawn(serf::pool::report(events, output));
+        return Ok(Started { node, pool: Some(pool), reporters, handlers: Some(handlers) });
     }
     let format = config.protocol.wire_format;
     let state = args.wire.state(output.clone(), format);
     let (builder, messages) = Builder::new(config).delegate(state).messages();
     let node = builder.start(transport).await.map_err(|error| describe(&error, format))?;
-    let messages = tokio::spawn(report_messages(messages, node.clone(), output));
-    Ok(Started { node, pool: None, messages, handlers: None })
+    reporters.spawn(report_messages(messages, node.clone(), output));
+    Ok(Started { node, pool: None, reporters, handlers: None })
 }
 
 /// Describes a start error, with advice that uses flags instead of the library's settings.
@@ -252,73 +241,6 @@ fn describe(error: &StartError, format: WireFormat) -> String {
     )
 }
 
-/// Sends the leave message and closes the node.
-///
-/// From here on, a line is dropped if the output queue is full. A blocked output must not delay the
-/// end.
-async fn end(
-    agent: Arc<Agent>,
-    stop: Stop,
-    signals: &mut Signals,
-    output: &Output,
-    Tasks { reporters, handlers, page }: Tasks,
-) -> ExitCode {
-    let name = agent.name().to_owned();
-    if let Some(error) = stop.error() {
-        return fail(error);
-    }
-    match stop {
-        Stop::Quit | Stop::NameLost | Stop::NodeFailed => {}
-        Stop::Signal(signal) => output.try_send(Report::Leaving { name: name.clone(), signal }),
-        Stop::OutputClosed => {
-            print_error(
-                "standard output is closed (broken pipe); the agent leaves the cluster and stops",
-            );
-        }
-    }
-    tokio::select! {
-        biased;
-        // A signal during the leave: do not wait, and let the exit of the process close everything.
-        () = signals.again() => {
-            reporters.iter().for_each(JoinHandle::abort);
-            return ExitCode::from(FAILED);
-        }
-        left = agent.leave() => {
-            if let Err(error) = left {
-                output.try_send(Report::error(None, error));
-            }
-        }
-    }
-    agent.shutdown().await;
-    if let Some(page) = page {
-        page.end().await;
-    }
-    if let Some(handlers) = handlers {
-        tokio::select! {
-            () = signals.again() => return ExitCode::from(FAILED),
-            ended = timeout(LAST_HANDLERS, handlers) => if ended.is_err() {
-                warn!("the handlers have not finished within 10 s; their remaining calls are dropped");
-            }
-        }
-    }
-    // The reporters end with the node, after the last event.
-    for mut reporter in reporters {
-        if timeout(LAST_LINES, &mut reporter).await.is_err() {
-            reporter.abort();
-        }
-    }
-    output.try_send(Report::Stopped { name });
-    ExitCode::SUCCESS
-}
-
-/// Waits until the last lines are written. Returns an exit status only if that failed.
-async fn finish(output: &Output, writer: Writer) -> Option<ExitCode> {
-    match timeout(LAST_LINES, output.finish(writer)).await {
-        Ok(Err(error)) => Some(fail(&format!("could not write the output: {error}"))),
-        _ => None,
-    }
-}
-
 /// Prints an error to standard error, and returns the exit status for a failure.
 fn fail(text: &str) -> ExitCode {
     print_error(&format!("error: {text}"));
@@ -327,8 +249,11 @@ fn fail(text: &str) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use memberlist::{Transport, TransportConfig, TransportKind};
     use tokio::sync::mpsc;
+    use tokio::time::timeout;
     use tracing_subscriber::{EnvFilter, reload};
 
     use super::*;

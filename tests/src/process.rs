@@ -183,6 +183,13 @@ impl Drop for Process {
     }
 }
 
+/// Sends a signal, such as `TERM`.
+pub fn signal(child: &Child, signal: &str) {
+    let pid = child.id().to_string();
+    let kill = Command::new("sh").args(["-c", "kill -\"$0\" \"$1\"", signal, &pid]).status();
+    assert!(kill.unwrap().success());
+}
+
 /// Waits until the process exits.
 pub fn wait_for_end(child: &mut Child) -> ExitStatus {
     let deadline = Instant::now() + BOUND;

@@ -90,9 +90,7 @@ impl Agent {
 
     /// Sends a signal, such as `TERM`.
     pub fn signal(&self, signal: &str) {
-        let pid = self.child.id().to_string();
-        let kill = Command::new("sh").args(["-c", "kill -\"$0\" \"$1\"", signal, &pid]).status();
-        assert!(kill.unwrap().success());
+        crate::process::signal(&self.child, signal);
     }
 }
 

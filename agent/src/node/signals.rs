@@ -1,11 +1,29 @@
 //! The signals that stop the agent.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
 #[cfg(windows)]
 use tokio::signal::windows;
+
+/// One request can arrive several times, for example from a supervisor that signals the process
+/// group and from a start script that forwards its own signal.
+const SAME_REQUEST: Duration = Duration::from_secs(1);
+
+impl Signals {
+    /// Waits for a signal that cuts the stop short. Call this when the stop begins.
+    pub(crate) async fn again(&mut self) {
+        let began = Instant::now();
+        loop {
+            self.next_urgent().await;
+            if began.elapsed() >= SAME_REQUEST {
+                return;
+            }
+        }
+    }
+}
 
 #[cfg(unix)]
 pub(crate) struct Signals {
@@ -43,9 +61,8 @@ impl Signals {
         }
     }
 
-    /// Waits for a further signal that asks for the end at once. SIGHUP does not: a terminal that
-    /// closes can send it several times.
-    pub(crate) async fn again(&mut self) {
+    /// Skips SIGHUP, because a terminal that closes can send it several times.
+    async fn next_urgent(&mut self) {
         while self.next().await == "SIGHUP" {}
     }
 }
@@ -102,9 +119,8 @@ impl Signals {
         }
     }
 
-    /// Waits for a further key that asks for the end at once. A close or a shutdown lets the leave
-    /// continue.
-    pub(crate) async fn again(&mut self) {
+    /// Skips a close or a shutdown, which lets the leave continue.
+    async fn next_urgent(&mut self) {
         tokio::select! {
             _ = self.ctrl_c.recv() => {}
             _ = self.ctrl_break.recv() => {}

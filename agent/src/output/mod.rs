@@ -21,11 +21,16 @@ pub(crate) mod state;
 mod text;
 
 use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
+use futures::FutureExt;
 use memberlist::transport::blocking;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{SetOnce, mpsc, oneshot};
+use tokio::time::sleep;
 use tracing::warn;
 
 use self::report::Report;
@@ -49,6 +54,16 @@ pub(crate) enum Entry {
 pub(crate) struct Output {
     queue: mpsc::Sender<Entry>,
     json: bool,
+    progress: Arc<Progress>,
+}
+
+/// Lets a stop count the reports that it can't wait for.
+#[derive(Default)]
+struct Progress {
+    sent: AtomicU64,
+    written: AtomicU64,
+    /// Once set, reports no longer wait for room in the queue.
+    abandoned: SetOnce<()>,
 }
 
 /// The result of the writing thread.
@@ -66,19 +81,21 @@ impl Output {
     ) -> io::Result<(Self, Writer)> {
         let (queue, receiver) = mpsc::channel(QUEUE);
         let (result, finished) = oneshot::channel();
+        let progress = Arc::<Progress>::default();
+        let shared = Arc::clone(&progress);
         let write = move || {
-            // The receiver is gone if a second signal has stopped the agent.
-            let _ = result.send(write_all(receiver, Lines::new(output())));
+            // The receiver is gone if the agent has stopped waiting.
+            let _ = result.send(write_all(receiver, Lines::new(output()), &shared.written));
         };
         thread::Builder::new().name("output".to_owned()).spawn(write)?;
-        Ok((Self { queue, json }, Writer(finished)))
+        Ok((Self { queue, json, progress }, Writer(finished)))
     }
 
     /// Creates an output for one client, which reads the entries itself. Up to `capacity` reports
     /// wait for it.
     pub(crate) fn to_client(json: bool, capacity: usize) -> (Self, mpsc::Receiver<Entry>) {
         let (queue, receiver) = mpsc::channel(capacity);
-        (Self { queue, json }, receiver)
+        (Self { queue, json, progress: Arc::default() }, receiver)
     }
 
     fn entry(&self, report: &Report) -> Entry {
@@ -94,8 +111,26 @@ impl Output {
 
     /// Queues a report. Waits while the queue is full.
     pub(crate) async fn send(&self, report: Report) {
-        // If the queue is closed, `closed` stops the agent.
-        let _ = self.queue.send(self.entry(&report)).await;
+        self.send_entry(self.entry(&report)).await;
+    }
+
+    async fn send_entry(&self, entry: Entry) {
+        self.progress.sent.fetch_add(1, Relaxed);
+        tokio::select! {
+            biased;
+            // If the queue is closed, `closed` stops the agent.
+            _ = self.queue.send(entry) => {}
+            () = self.progress.abandoned.wait().map(drop) => {}
+        }
+    }
+
+    /// Queues a report. If the queue is full, a task waits in the caller's place.
+    pub(crate) fn send_in_background(&self, report: Report) {
+        let output = self.clone();
+        let mut sending = async move { output.send(report).await }.boxed();
+        if (&mut sending).now_or_never().is_none() {
+            tokio::spawn(sending);
+        }
     }
 
     /// Queues a report that may have many MiB. Another thread builds and formats it, so that it
@@ -104,13 +139,38 @@ impl Output {
         let output = self.clone();
         // A panic is already in the log.
         if let Some(entry) = blocking::run(move || output.entry(&build())).await {
-            let _ = self.queue.send(entry).await;
+            self.send_entry(entry).await;
         }
     }
 
     /// Queues a report, or drops it if the queue is full.
     pub(crate) fn try_send(&self, report: Report) {
-        let _ = self.queue.try_send(self.entry(&report));
+        if self.queue.try_send(self.entry(&report)).is_ok() {
+            self.progress.sent.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Returns once no line was written for a whole `interval`.
+    pub(crate) async fn stalled(&self, interval: Duration) {
+        loop {
+            let written = self.progress.written.load(Relaxed);
+            sleep(interval).await;
+            if self.progress.written.load(Relaxed) == written {
+                return;
+            }
+        }
+    }
+
+    /// Stops waiting for the reader. Reports that don't fit in the queue are then only counted.
+    pub(crate) fn abandon(&self) {
+        // A repeated call changes nothing.
+        let _ = self.progress.abandoned.set(());
+    }
+
+    /// Returns how many reports are waiting or were abandoned.
+    pub(crate) fn unwritten(&self) -> u64 {
+        let written = self.progress.written.load(Relaxed);
+        self.progress.sent.load(Relaxed).saturating_sub(written)
     }
 
     /// Waits until the reader of the output has closed it.
@@ -122,19 +182,24 @@ impl Output {
     ///
     /// # Errors
     /// If the last lines could not be written. A closed output is no error.
-    pub(crate) async fn finish(&self, writer: Writer) -> Result<(), String> {
+    pub(crate) async fn finish(&self, writer: &mut Writer) -> Result<(), String> {
         // The queue is closed if the output is.
         let _ = self.queue.send(Entry::End).await;
-        writer.0.await.unwrap_or(Ok(()))
+        (&mut writer.0).await.unwrap_or(Ok(()))
     }
 }
 
-fn write_all(mut queue: mpsc::Receiver<Entry>, mut lines: Lines<impl Write>) -> Result<(), String> {
+fn write_all(
+    mut queue: mpsc::Receiver<Entry>,
+    mut lines: Lines<impl Write>,
+    written: &AtomicU64,
+) -> Result<(), String> {
     while let Some(Entry::Report { text: mut line, .. }) = queue.blocking_recv() {
         line.push('\n');
         if lines.write(line.as_bytes()).is_err() {
             return Ok(());
         }
+        written.fetch_add(1, Relaxed);
     }
     lines.end()
 }
@@ -288,9 +353,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_output_ends_although_clones_of_it_exist() {
-        let (output, writer) = Output::start_with(io::sink, true).unwrap();
+        let (output, mut writer) = Output::start_with(io::sink, true).unwrap();
         let _clone = output.clone();
         output.send(Report::Stopped { name: "a".to_owned() }).await;
-        timeout(Duration::from_secs(60), output.finish(writer)).await.unwrap().unwrap();
+        timeout(Duration::from_secs(60), output.finish(&mut writer)).await.unwrap().unwrap();
     }
 }

@@ -12,17 +12,15 @@ use crate::output::Output;
 use crate::output::report::{MemberReport, Report};
 use crate::output::sanitize::lossy;
 
-/// Starts a member. Returns it with the task that reports its events, and the task that runs its
-/// handlers.
+/// Starts a member. Returns it with the events to [`report`], and the task that runs its handlers.
 pub(crate) async fn start(
     transport: AnyTransport,
     config: Config,
     scripts: Vec<Handler>,
-    output: Output,
-) -> Result<(Serf<AnyTransport>, [JoinHandle<()>; 2]), StartError> {
+) -> Result<(Serf<AnyTransport>, Subscription, JoinHandle<()>), StartError> {
     let (serf, [reported, handled]) = Serf::start_subscribed(transport, config).await?;
     let handlers = tokio::spawn(handlers::run(serf.clone(), handled, scripts));
-    Ok((serf, [tokio::spawn(report(reported, output)), handlers]))
+    Ok((serf, reported, handlers))
 }
 
 /// Reports the events and queries of applications until the member stops. The member list reports

@@ -34,6 +34,7 @@ mod serf_handlers;
 mod settings;
 mod state;
 mod stolen_key;
+mod stopping;
 mod terminal;
 mod tls;
 mod upgrade;
@@ -142,18 +143,6 @@ fn signals_and_quit_send_a_leave_message() {
         assert_eq!(events(&remaining).last(), Some(&"stopped"), "{remaining:#?}");
     }
     assert_eq!(a.members(), ["a"]);
-}
-
-#[test]
-fn a_second_signal_stops_the_agent_at_once() {
-    // With the preset `wan`, a leave message takes about two seconds.
-    let [_a, mut b] = cluster(["a", "b"], &["--preset", "wan"]);
-    b.signal("TERM");
-    b.event("leaving");
-    b.signal("TERM");
-    let (status, remaining) = b.end();
-    assert_eq!(status.code(), Some(1));
-    assert!(!events(&remaining).contains(&"stopped"), "{remaining:#?}");
 }
 
 #[test]
