@@ -1,7 +1,14 @@
 //! A node whose metrics Prometheus can read.
 //!
 //! The node has its own recorder, from the crate `metrics-exporter-prometheus`. The page `/metrics`
-//! shows its content.
+//! shows its content. To copy this program, add these dependencies to those on the manual's metrics
+//! page:
+//!
+//! ```toml
+//! axum = "0.8"
+//! clap = { version = "4", features = ["derive"] }
+//! metrics = "0.25"
+//! ```
 //!
 //! ```text
 //! cargo run --example prometheus
@@ -109,7 +116,8 @@ async fn start(name: &str) -> Result<(Memberlist<NetTransport>, PrometheusHandle
     });
 
     let mut config = Config::local(name);
-    config.metrics = Metrics::default().with_recorder(recorder);
+    config.metrics =
+        Metrics::default().with_scope(move |write| metrics::with_local_recorder(&recorder, write));
     let transport = NetTransport::bind_addr("127.0.0.1:0".parse()?)?;
     Ok((Memberlist::start(transport, config).await?, handle))
 }
