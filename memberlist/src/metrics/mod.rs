@@ -78,6 +78,9 @@ impl Metrics {
     }
 
     /// Sets a `metrics` 0.24 recorder for this node only.
+    ///
+    /// If your exporter uses `metrics` 0.25, the compiler reports that its recorder doesn't
+    /// implement `Recorder`. Use [`with_scope`](Self::with_scope) instead.
     pub fn with_recorder(mut self, recorder: impl Recorder + Send + Sync + 'static) -> Self {
         self.recorder = Some(Arc::new(recorder));
         self

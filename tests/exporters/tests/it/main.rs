@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 type Node = Memberlist<QuicTransport>;
 
 const BOUND: Duration = Duration::from_secs(60);
+const PAGE: &str = include_str!("../../../../memberlist/src/guide/metrics.md");
 
 /// Returns settings whose label `role` collides with a label of some metrics.
 fn labelled() -> Metrics {
@@ -42,4 +43,15 @@ async fn probing_pair(metrics: Metrics) -> (Node, Node) {
     };
     timeout(BOUND, probing).await.unwrap();
     (a, b)
+}
+
+#[test]
+fn the_manual_lists_the_exporters_that_are_tested() {
+    let manifest = include_str!("../../Cargo.toml");
+    let exporters: Vec<_> =
+        manifest.lines().filter(|line| line.starts_with("metrics-exporter-")).collect();
+    assert!(!exporters.is_empty());
+    for exporter in exporters {
+        assert!(PAGE.lines().any(|line| line == exporter), "the manual lacks {exporter}");
+    }
 }

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist::metrics::{CATALOGUE, MetricKind};
+use metrics_0_25::with_local_recorder;
 use metrics_exporter_statsd::StatsdBuilder;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
-use crate::{BOUND, labelled, probing_pair};
+use crate::{BOUND, PAGE, labelled, probing_pair};
 
 /// The values of each series, by a key of the form `name|type|#tags`.
 type Received = Arc<Mutex<BTreeMap<String, Vec<f64>>>>;
@@ -29,8 +30,7 @@ async fn receive(server: UdpSocket, received: Received) {
 
 /// Returns the queue size that the manual recommends.
 fn queue_size() -> usize {
-    let page = include_str!("../../../../memberlist/src/guide/metrics.md");
-    let (_, rest) = page.split_once(".with_queue_size(").expect("the recipe sets a queue size");
+    let (_, rest) = PAGE.split_once(".with_queue_size(").expect("the recipe sets a queue size");
     rest.split_once(')').unwrap().0.parse().unwrap()
 }
 
@@ -44,7 +44,9 @@ async fn statsd_gets_the_counts_units_and_labels() {
         .with_queue_size(queue_size());
     let received = Received::default();
     tokio::spawn(receive(server, Arc::clone(&received)));
-    let (a, _b) = probing_pair(labelled().with_recorder(builder.build(None).unwrap())).await;
+    let recorder = builder.build(None).unwrap();
+    let metrics = labelled().with_scope(move |write| with_local_recorder(&recorder, write));
+    let (a, _b) = probing_pair(metrics).await;
 
     // Counters arrive as increases. The sums equal the node's counts between two probes.
     let values = |series: &str| received.lock().unwrap().get(series).cloned().unwrap_or_default();
