@@ -10,7 +10,8 @@
 //!
 //! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`.
 //! `outside/pasted` builds the programs of the README and of the manual's first pages, as a new
-//! project would. `exporters` checks the metrics in StatsD and OpenTelemetry.
+//! project would. With `--check`, it type-checks the code of every page that lists dependencies.
+//! `exporters` checks the metrics in StatsD and OpenTelemetry.
 //!
 //! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for
 //! conditions with [`until`] and [`agree`], never for time alone. `tests/it/scenarios.rs` lists the
