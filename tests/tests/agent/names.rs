@@ -14,6 +14,7 @@ use hickory_proto::op::Message;
 use hickory_proto::rr::rdata::{A, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use memberlist_tests::cluster::any_port;
+use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, TempDir, program};
 
 use crate::namespaces::Namespaces;
@@ -152,6 +153,8 @@ fn after_silence_the_system_is_asked_for_only_one_target() {
     fs::write(dir.file("resolv.conf"), "nameserver 127.0.53.9\noptions timeout:1 attempts:1\n")
         .unwrap();
     node.ask("join _gossip._udp.test.", "error");
-    let targets = BTreeSet::from_iter(asked_by_system.try_iter());
+    // The lookup ends by its timeout, so the server's thread may not have read the query yet.
+    let first = asked_by_system.recv_timeout(BOUND).expect("the system is asked");
+    let targets: BTreeSet<_> = asked_by_system.try_iter().chain([first]).collect();
     assert_eq!(targets.len(), 1, "{targets:?}");
 }
