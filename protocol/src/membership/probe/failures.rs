@@ -1,7 +1,8 @@
 //! Tracks recent probe failures and lost pings, which `judge` uses to decide whether to retry.
 //!
-//! For `RECENT_INTERVALS` after a running member fails a probe, raising a suspicion takes one extra
-//! failure. With the LAN preset, a host lost during that time is suspected within 3.5 s.
+//! For `RECENT_INTERVALS` after a running member fails a probe or misses a ping, raising a
+//! suspicion takes one extra failure. Lost pings add up, to at most `MAX_RECENT_INTERVALS`. With
+//! the LAN preset, a host lost during that time is suspected within 3.5 s.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,8 @@ use crate::node::NodeId;
 
 /// How many probe intervals a failed probe or lost ping counts as recent.
 const RECENT_INTERVALS: u32 = 10;
+/// The extra failure is required for at most this many probe intervals after packet loss ends.
+const MAX_RECENT_INTERVALS: u32 = 60;
 /// How many members we track failed probes for. This exceeds the number of probes per round.
 const MAX_MEMBERS: usize = 32;
 
@@ -43,8 +46,14 @@ impl Failures {
     }
 
     /// Records that a direct ping was lost, but the member responded via a relay or a stream.
+    ///
+    /// Each lost ping adds to the time that is left, because even constant loss has lucky streaks:
+    /// at 10% loss, ten pings in a row succeed one time in eight. If such a streak ended the
+    /// caution, a single failed probe would be enough to suspect a healthy member.
     pub(super) fn note_lost_ping(&mut self, interval: Duration, now: Instant) {
-        self.note_false_alarm(now + interval * RECENT_INTERVALS);
+        let from = self.false_alarm_until.map_or(now, |until| until.max(now));
+        let latest = now + interval * MAX_RECENT_INTERVALS;
+        self.note_false_alarm(latest.min(from + interval * RECENT_INTERVALS));
     }
 
     /// Returns the members whose last probe failed, with their incarnations at the time.

@@ -286,6 +286,17 @@ fn a_link_that_changes_each_second_marks_its_member_for_good_and_no_other() {
     }
 }
 
+/// Crashes `n1`, and returns its state at `prober` once a probe has failed there.
+fn state_after_one_failed_probe(net: &mut Net, prober: usize) -> Option<NodeState> {
+    // The prober receives no suspicion of another member.
+    net.lose(move |_, to, kind| to == prober && kind == Kind::Packet(MessageKind::Suspect));
+    net.crash(1);
+    let failed = |net: &Net| net.hosts[prober].machine.stats().probes_failed;
+    let before = failed(net);
+    net.until(secs(3), |net| failed(net) > before).unwrap();
+    net.state(prober, 1)
+}
+
 #[test]
 fn lost_pings_delay_a_suspicion_only_if_their_member_is_steady() {
     for (outages, expected) in [(0, NodeState::Alive), (3, NodeState::Suspect)] {
@@ -294,13 +305,28 @@ fn lost_pings_delay_a_suspicion_only_if_their_member_is_steady() {
         let prober = (0..10).find(|i| net.hosts[*i].machine.prober.is_successor("n1")).unwrap();
         net.lose(move |from, to, _| (from, to) == (prober, 1));
         net.run(secs(30));
-        // The prober receives no suspicion of another member.
-        net.lose(move |_, to, kind| to == prober && kind == Kind::Packet(MessageKind::Suspect));
-        net.crash(1);
-        let failed = |net: &Net| net.hosts[prober].machine.stats().probes_failed;
-        let before = failed(&net);
-        net.until(secs(3), |net| failed(net) > before).unwrap();
-        assert_eq!(net.state(prober, 1), Some(expected), "{outages} outages");
+        let state = state_after_one_failed_probe(&mut net, prober);
+        assert_eq!(state, Some(expected), "{outages} outages");
+    }
+}
+
+/// Under constant packet loss, a streak of answered pings doesn't mean that the loss has ended.
+#[test]
+fn repeated_lost_pings_delay_a_suspicion_for_up_to_a_minute() {
+    use NodeState::{Alive, Suspect};
+
+    let cases =
+        [(1, 5, Alive), (1, 15, Suspect), (4, 15, Alive), (20, 50, Alive), (20, 65, Suspect)];
+    for (lossy, quiet, expected) in cases {
+        let mut net = running(10, 1);
+        let prober = (0..10).find(|i| net.hosts[*i].machine.prober.is_successor("n1")).unwrap();
+        net.lose(move |from, to, _| (from, to) == (prober, 1));
+        net.run(secs(lossy));
+        net.lose_nothing();
+        net.run(secs(quiet));
+
+        let state = state_after_one_failed_probe(&mut net, prober);
+        assert_eq!(state, Some(expected), "{lossy} s of loss, {quiet} s ago");
     }
 }
 
