@@ -26,7 +26,7 @@ pub(super) enum Case {
     Loss(usize),
     /// One member of a cluster of this size is sick for five minutes.
     Lossy(Sickness, usize),
-    /// One member is sick for ten minutes, and then recovers.
+    /// One member is sick for ten minutes, or up to twenty until it is marked, and then recovers.
     Sick(Sickness),
     /// No member is sick.
     Healthy(Incident),

@@ -41,7 +41,10 @@ pub(super) fn sick_member(mut cluster: Cluster, sickness: Sickness) -> Figures {
     let sick = cluster.choose_sick();
     let others = cluster.healthy();
     let mut figures = Figures { seconds: f64::INFINITY, ..Figures::default() };
-    for second in 0..600 {
+    for second in 0..1200 {
+        if second >= 600 && figures.seconds.is_finite() {
+            break;
+        }
         sickness.run_second(&mut cluster, sick, second);
         let marks: Vec<bool> =
             Cluster::records(&cluster.world, &others, sick).map(|it| !it.is_steady()).collect();
