@@ -101,11 +101,13 @@ pub(super) fn choose_now(bound: Local, network: Option<IpNet>, past: Past) -> io
 /// Returns the address that `network` was written with, as in `10.9.0.11/24`, if this machine has
 /// it, and otherwise all its addresses in that network.
 fn within(network: IpNet, all: &[Interface]) -> Vec<Interface> {
-    let is_typed = all.iter().any(|interface| interface.ip == network.addr());
+    // A plain network names no address, even though flannel gives its interface the first one.
+    let has_host_part = network.addr() != network.network();
+    let is_typed = has_host_part && all.iter().any(|interface| interface.ip == network.addr());
     let is_wanted = |ip| if is_typed { ip == network.addr() } else { network.contains(&ip) };
     let mut inside: Vec<_> = all.iter().filter(|it| is_wanted(it.ip)).cloned().collect();
 
-    // If only container bridges match, the user has chosen one, so don't warn that it's unreachable.
+    // If only container bridges match, the user has chosen one, so it counts as reachable.
     if inside.iter().all(|interface| interface.is_virtual) {
         for interface in &mut inside {
             interface.is_virtual = false;
@@ -399,7 +401,9 @@ mod tests {
 
     #[test]
     fn a_network_only_filters_and_a_typed_address_wins() {
-        let all = ["docker0|10.88.0.1", "198.51.100.7", "10.9.0.21", "10.9.0.11"].map(interface);
+        let bridges = ["docker0|10.88.0.1", "docker0|10.0.0.0"].into_iter();
+        let all = bridges.chain(["198.51.100.7", "10.9.0.21", "10.9.0.11"]);
+        let all: Vec<_> = all.map(interface).collect();
         for (network, expected) in [
             ("10.0.0.0/8", "10.9.0.21"),
             ("10.88.0.0/16", "10.88.0.1"),
