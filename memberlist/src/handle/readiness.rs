@@ -21,7 +21,8 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// A node is ready once it has joined. It's also ready if no seed responds, since it may be the
     /// cluster's first node, and after its peers have left or crashed. For alerts, use
-    /// [`health`](Self::health) instead.
+    /// [`health`](Self::health) instead. A new node isn't ready if a seed responds but the join
+    /// fails, for example because a state is too large.
     ///
     /// A lone node whose seeds are all names that have never resolved isn't ready for its first
     /// 35 s, because DNS may have cached a failed lookup. It retries at least every 2 s meanwhile.
@@ -255,7 +256,7 @@ impl Inner {
             let is_trying = || hub.live_count() == 1 && !lock(&self.seed_tasks).has_finished(at);
             wait_while(at + self.shared.probe_timeout, is_trying).await;
         }
-        if self.has_join_response() {
+        if self.shared.sent_joins.has_response() {
             return Err(NotReady::Joining);
         }
 

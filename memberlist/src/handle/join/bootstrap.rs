@@ -9,9 +9,8 @@
 //!   members, and has not left.
 //! - When one seed is due, all idle ones are tried with it, because they may have formed separate
 //!   clusters.
-//! - Readiness depends on two exceptions to the backoff. The seeds are
-//!   tried once more just before the node counts as its cluster's first, and often while none of
-//!   their names has resolved.
+//! - Readiness depends on two exceptions to the backoff. The seeds get a *last try* before the node
+//!   counts as its cluster's first, and frequent ones while none of their names has resolved.
 //! - The task ends with the node, and does not keep the node alive.
 
 use std::sync::{Arc, Weak};
@@ -98,8 +97,8 @@ struct Retries {
     /// The first attempts are made even if the node is no longer alone, because the application
     /// may be waiting for their results.
     is_first: bool,
-    /// When all seeds were last tried afresh, which tells whether the last try is still to come.
-    restarted_at: Instant,
+    /// A last try that was due by this time is done.
+    done_until: Instant,
     /// `None` while the node has members and no attempt runs.
     progress: Option<Progress>,
     rng: StdRng,
@@ -110,25 +109,31 @@ impl Retries {
         let now = Instant::now();
         let retry = Retry { backoff: Backoff::new(FIRST_BACKOFF, longest), due: Some(now) };
         let each = vec![retry; seeds.len()];
-        Self { each, seeds, is_first: true, restarted_at: now, progress: None, rng }
+        Self { each, seeds, is_first: true, done_until: now, progress: None, rng }
     }
 
     /// Makes the attempts that are due, until none is running. Returns when to call this again.
     async fn run(&mut self, node: &Inner) -> Result<Instant, Closed> {
+        let joins = &node.shared.sent_joins;
         let mut running = FuturesUnordered::new();
         let mut rejection_check = Instant::now() + REJECTION_CHECK_INTERVAL;
         loop {
             let is_wanted = std::mem::take(&mut self.is_first) || is_alone(node);
             let now = Instant::now();
-            // The last try replaces unanswered attempts, because their dials have backed off and
-            // would miss a seed that has just started.
-            let restarts = is_wanted && self.take_last_try(node, now) && !node.has_join_response();
-            if restarts {
+            let is_last_try = is_wanted && self.take_last_try(node, now);
+            // Dials back off, so an unanswered one would miss a seed that has just started. A join
+            // that has got further must keep its progress.
+            let has_progress = joins.is_any_running() || joins.has_response();
+            if is_last_try && !has_progress {
                 running.clear();
+                for retry in &mut self.each {
+                    retry.due.get_or_insert(now);
+                }
             }
-            if restarts || (is_wanted && self.next_due().is_some_and(|due| due <= now)) {
+            let is_due = is_wanted && self.next_due().is_some_and(|due| due <= now);
+            if is_due || is_last_try {
                 self.progress.get_or_insert_with(|| Progress::begin(node, self.seeds.len()));
-                for started in self.start(now, restarts) {
+                for started in self.start(now, is_last_try) {
                     let attempt = attempt(node, self.seeds[started.at].clone());
                     running.push(attempt.map(move |result| (started, result)));
                 }
@@ -160,29 +165,27 @@ impl Retries {
         }
     }
 
-    /// Marks the idle seeds as running, or all of them if this `restarts` their attempts.
-    fn start(&mut self, began: Instant, restarts: bool) -> Vec<Started> {
+    /// Marks the idle seeds as running.
+    fn start(&mut self, began: Instant, is_extra: bool) -> Vec<Started> {
         let jitter = self.jitter();
         let mut started = Vec::new();
         for (at, retry) in self.each.iter_mut().enumerate() {
-            let due = retry.due.take();
-            if restarts || due.is_some() {
-                let regular = due.filter(|due| restarts && *due > began);
-                started.push(Started { at, began, jitter, regular });
-            }
+            let Some(due) = retry.due.take() else { continue };
+            let regular = (is_extra && due > began).then_some(due);
+            started.push(Started { at, began, jitter, regular });
         }
         started
     }
 
     fn last_try(&self, node: &Inner) -> Option<Instant> {
-        lock(&node.seed_tasks).last_try_at().filter(|at| *at > self.restarted_at)
+        lock(&node.seed_tasks).last_try_at().filter(|at| *at > self.done_until)
     }
 
     /// Returns `true` once, when the last try is due.
     fn take_last_try(&mut self, node: &Inner, now: Instant) -> bool {
         let is_due = self.last_try(node).is_some_and(|at| at <= now);
         if is_due {
-            self.restarted_at = now;
+            self.done_until = now;
         }
         is_due
     }
@@ -231,11 +234,6 @@ pub(super) fn is_alone(node: &Inner) -> bool {
 }
 
 impl Inner {
-    /// Returns whether another node has responded to a join that is still running.
-    pub(crate) fn has_join_response(&self) -> bool {
-        self.shared.sent_joins.has_response(self.transport.advertise_addr())
-    }
-
     /// Replaces the seeds, and restarts the tasks that use them.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);

@@ -23,7 +23,6 @@ pub(crate) fn obstacle(attempt: &Attempt, was_member: bool) -> Option<&ExchangeE
         // In Go's format, a busy seed responds with `Refused`.
         ExchangeError::Busy { .. } | ExchangeError::Refused { .. } => true,
         _ if error.is_rejection() => true,
-        ExchangeError::StateTooLarge { .. } => !was_member,
         _ => attempt.has_response && !was_member,
     };
     is_obstacle.then_some(error)

@@ -251,7 +251,8 @@ impl Inner {
         let (_alive, cancelled) = oneshot::channel();
         let peer = Peer { addr, name };
         // Hold this until the attempt is recorded, so that a readiness check sees one of the two.
-        let response = self.shared.sent_joins.watch(addr);
+        let is_other = addr != self.transport.advertise_addr();
+        let response = if is_other { self.shared.sent_joins.watch(addr) } else { Arc::default() };
         let answer = self
             .shared
             .commands

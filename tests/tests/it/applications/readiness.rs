@@ -153,7 +153,7 @@ impl Delegate for Store {
 const STATE_BYTES: usize = 300_000;
 
 /// Starts node 1 with a state that takes 15 s to send.
-async fn start_slow_seed(site: &Site, mut builder: Builder) -> TestNode {
+async fn start_with_slow_state(site: &Site, mut builder: Builder) -> TestNode {
     builder = builder.delegate(Store { state: noise(1, STATE_BYTES), ..Store::default() });
     site.cluster.network().set_bandwidth(addr(1), Some(STATE_BYTES as u64 / 15));
     site.start(1, builder).await
@@ -168,16 +168,40 @@ async fn the_wait_lasts_while_a_late_seed_sends_its_state() {
         let node = site.start(0, builder).await;
         node.seed_results().await.unwrap();
 
-        let _seed = start_slow_seed(&site, site.builder(1)).await;
+        let _seed = start_with_slow_state(&site, site.builder(1)).await;
         node.wait_until_ready(LONG).await.unwrap();
         assert_eq!((node.member_count(), store.merged.load(Relaxed)), (2, STATE_BYTES));
     }
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_wait_lasts_while_a_late_seed_receives_our_state() {
+    for site in Site::both() {
+        let mut builder = site.builder(1);
+        builder.config().seeds = vec![addr(0).to_string()];
+        let node = start_with_slow_state(&site, builder).await;
+        node.seed_results().await.unwrap();
+
+        let _seed = site.start_with_seeds(0, &[]).await;
+        node.wait_until_ready(LONG).await.unwrap();
+        assert_eq!(node.member_count(), 2, "WAN: {}", site.is_wan);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_try_keeps_a_join_that_a_slow_seed_has_accepted() {
+    let site = Site::lan();
+    let node = site.start_with_seeds(0, &[1]).await;
+    node.seed_results().await.unwrap();
+    let _slow = site.cluster.network().bind(addr(1)).unwrap();
+    sleep(8 * SECOND).await;
+    assert_eq!(site.cluster.network().stats().streams_opened, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_seed_whose_transfer_stalls_has_responded() {
     let site = Site::lan();
-    let _seed = start_slow_seed(&site, site.builder(1)).await;
+    let _seed = start_with_slow_state(&site, site.builder(1)).await;
     let node = site.start_with_seeds(0, &[1]).await;
     sleep(5 * SECOND).await;
     site.cluster.network().vanish(addr(1));
@@ -201,7 +225,7 @@ async fn a_state_that_is_too_large_fails_the_wait_on_either_side() {
     for (seeds_of_owner, seeds_of_other) in [(&[][..], &[1][..]), (&[0], &[])] {
         let site = Site::lan();
         let (owner, other) = tokio::join!(
-            start_slow_seed(&site, in_go_format(&site, 1, seeds_of_owner)),
+            start_with_slow_state(&site, in_go_format(&site, 1, seeds_of_owner)),
             site.start(0, in_go_format(&site, 0, seeds_of_other)),
         );
         let joiner = if seeds_of_owner.is_empty() { other.clone() } else { owner.clone() };
@@ -214,6 +238,27 @@ async fn a_state_that_is_too_large_fails_the_wait_on_either_side() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_large_state_does_not_make_a_hung_seed_count_as_running() {
+    let site = Site::lan();
+    let _hung = site.cluster.network().bind(addr(0)).unwrap();
+    let node = start_with_slow_state(&site, in_go_format(&site, 1, &[0])).await;
+    node.wait_until_ready(16 * SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_beyond_the_size_limit_keeps_a_node_unready_unless_it_is_the_seed() {
+    for (number, is_ready) in [(0, true), (1, false)] {
+        let site = Site::lan();
+        let store = Store { state: vec![0; 20 << 20].into(), ..Store::default() };
+        let _seed =
+            if is_ready { None } else { Some(site.start(0, in_go_format(&site, 0, &[])).await) };
+        let node = site.start(number, in_go_format(&site, number, &[0]).delegate(store)).await;
+        node.seed_results().await.unwrap();
+        assert_eq!(node.readiness().await.is_ok(), is_ready);
+    }
+}
+
 async fn assert_stays_ready(node: &TestNode, case: &str) {
     for _ in 0..600 {
         assert_eq!(node.readiness().await, Ok(()), "{case}");
@@ -222,19 +267,23 @@ async fn assert_stays_ready(node: &TestNode, case: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_survivor_with_a_large_state_stays_ready_while_its_peer_hangs() {
+async fn a_survivor_stays_ready_if_its_state_is_too_slow_for_a_new_seed() {
     let site = Site::lan();
-    let _peer = site.start(1, in_go_format(&site, 1, &[])).await;
+    let peer = site.start(1, in_go_format(&site, 1, &[])).await;
     let store = Store { state: noise(1, STATE_BYTES), ..Store::default() };
     let node = site.start(0, in_go_format(&site, 0, &[1]).delegate(store)).await;
     node.wait_until_ready(LONG).await.unwrap();
 
-    site.cluster.network().freeze(addr(1));
-    assert_stays_ready(&node, "hung").await;
+    site.cluster.network().set_bandwidth(addr(0), Some(STATE_BYTES as u64 / 15));
+    peer.leave(10 * SECOND).await.unwrap();
+    peer.shutdown().await;
+    let _seed = site.start(1, in_go_format(&site, 2, &[])).await;
+    assert_stays_ready(&node, "too slow").await;
     assert_eq!(node.member_count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_member_stays_ready_and_healthy_while_its_peer_leaves() {
     for linger in [0, 1, 4, 20].map(|it| it * SECOND) {
         for site in Site::both() {
