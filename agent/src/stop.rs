@@ -1,6 +1,6 @@
 //! Stops the agent: leaves the cluster, shuts the node down, and prints the last lines.
 //!
-//! The whole stop, including up to a second for the log, fits the 15 s that `deploy/kubernetes.yaml`
+//! The whole stop, including up to a second for the log, fits the 15 s that the Kubernetes manifest
 //! allows. Whatever cuts it short, the lines that weren't printed are counted.
 
 use std::process::ExitCode;
@@ -27,8 +27,10 @@ const MAX_STOP_TIME: Duration = Duration::from_secs(13);
 const MAX_HANDLER_TIME: Duration = Duration::from_secs(10);
 /// A reader of the output that takes no line for this long has probably stopped reading.
 const MAX_READ_PAUSE: Duration = Duration::from_secs(3);
-/// How long the reporters get to count their backlog after the stop was cut short.
-const MAX_COUNT_TIME: Duration = Duration::from_millis(250);
+/// After the stop was cut short, bounds the node's shutdown, and then the writing of queued lines.
+const MAX_STEP_TIME: Duration = Duration::from_millis(100);
+/// After the stop was cut short, how long the reporters get to count their backlog.
+const MAX_COUNT_TIME: Duration = Duration::from_millis(500);
 
 /// Everything that ends with the node.
 pub(crate) struct Running<'a> {
@@ -44,6 +46,7 @@ pub(crate) struct Running<'a> {
 impl Running<'_> {
     /// Returns the exit status.
     pub(crate) async fn stop(mut self, reason: Stop, signals: &mut Signals) -> ExitCode {
+        let dropped = self.agent.node.drops().messages;
         let finished = tokio::select! {
             biased;
             () = signals.again() => None,
@@ -53,10 +56,20 @@ impl Running<'_> {
                 None
             }
         };
-        match finished {
-            Some(status) => status,
-            None => self.abandon().await,
+        let (status, unwritten) = match finished {
+            Some(status) => (status, 0),
+            None => (self.abandon().await, self.output.unwritten()),
+        };
+
+        // The node itself skips broadcasts that would delay its shutdown.
+        let lost = unwritten + (self.agent.node.drops().messages - dropped);
+        if lost == 0 {
+            return status;
         }
+        let bound = if self.reporters.is_empty() { "" } else { "at least " };
+        fail(&format!(
+            "the agent has stopped before its output was read; lost lines: {bound}{lost}"
+        ))
     }
 
     /// Returns `None` if the reader of the output has stalled.
@@ -103,7 +116,7 @@ impl Running<'_> {
         if let Err(error) = self.agent.leave().await {
             self.output.send_in_background(Report::error(None, error));
         }
-        // A timeout ends the node's wait for the reader, and the next call does the rest.
+        // Cancelling the node's shutdown ends its wait for the reader, but leaves its port open.
         let _ = timeout_at(deadline, self.agent.node.shutdown()).await;
         self.agent.shutdown().await;
 
@@ -118,19 +131,16 @@ impl Running<'_> {
         }
     }
 
-    /// Stops waiting, and reports the lines that this loses.
-    async fn abandon(mut self) -> ExitCode {
+    /// Stops waiting for the reader, and lets the reporters count their backlog.
+    async fn abandon(&mut self) -> ExitCode {
         self.output.abandon();
-        let counting = async {
-            tokio::join!(self.agent.shutdown(), join_all(&mut self.reporters));
-            self.output.finish(&mut self.writer).await
-        };
-        match (timeout(MAX_COUNT_TIME, counting).await, self.output.unwritten()) {
-            (Ok(Err(error)), _) => fail(&format!("could not write the output: {error}")),
-            (_, 0) => ExitCode::from(FAILED),
-            (_, lost) => fail(&format!(
-                "the agent has stopped before its output was read; lost lines: {lost}"
-            )),
+        // The reporters only end once the node has stopped, which cancelling this call also does.
+        let _ = timeout(MAX_STEP_TIME, self.agent.shutdown()).await;
+        // The caller sees whether reporters remain.
+        let _ = timeout(MAX_COUNT_TIME, join_all(&mut self.reporters)).await;
+        match timeout(MAX_STEP_TIME, self.output.finish(&mut self.writer)).await {
+            Ok(Err(error)) => fail(&format!("could not write the output: {error}")),
+            _ => ExitCode::from(FAILED),
         }
     }
 }

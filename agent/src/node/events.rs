@@ -75,8 +75,11 @@ pub(crate) async fn report_messages(
         let name = sender_of(&message, &node);
         let may_be_serf = format != WireFormat::Native;
         if !(may_be_serf && serf::log_message(&message.payload, name.as_deref())) {
-            let is_relayed = is_relayed(&message, &node.known_members());
-            output.send(Report::message(message, name, is_relayed)).await;
+            let report = || {
+                let is_relayed = is_relayed(&message, &node.known_members());
+                Report::message(message, name, is_relayed)
+            };
+            output.send_with(report).await;
         }
     }
 }

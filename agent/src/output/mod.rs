@@ -111,7 +111,17 @@ impl Output {
 
     /// Queues a report. Waits while the queue is full.
     pub(crate) async fn send(&self, report: Report) {
-        self.send_entry(self.entry(&report)).await;
+        self.send_with(|| report).await;
+    }
+
+    /// Like [`send`](Self::send), but doesn't build a report that would be abandoned, so that a
+    /// stop can count a large backlog quickly.
+    pub(crate) async fn send_with(&self, build: impl FnOnce() -> Report) {
+        if self.progress.abandoned.initialized() && self.queue.capacity() == 0 {
+            self.progress.sent.fetch_add(1, Relaxed);
+            return;
+        }
+        self.send_entry(self.entry(&build())).await;
     }
 
     async fn send_entry(&self, entry: Entry) {

@@ -16,7 +16,7 @@ const MESSAGES: usize = 400;
 /// The manifest's `terminationGracePeriodSeconds`.
 const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
-/// An agent that has acknowledged [`MESSAGES`] messages, and whose output nobody has read.
+/// An agent whose output nobody has read.
 struct Backlog {
     sender: Agent,
     child: Child,
@@ -25,7 +25,7 @@ struct Backlog {
 }
 
 impl Backlog {
-    fn build() -> Self {
+    fn empty() -> Self {
         let mut sender = Agent::start("sender", &[]);
         let mut child = Command::new(program())
             .args(["--name=slow", "--bind", &any_port(), "--json", "--join", &sender.addr])
@@ -35,11 +35,17 @@ impl Backlog {
             .spawn()
             .unwrap();
         sender.event_of("join", "slow");
-        for _ in 0..MESSAGES {
-            sender.ask(&format!("send slow {}", "x".repeat(1000)), "sent");
-        }
         let output = BufReader::with_capacity(1024, child.stdout.take().unwrap());
         Self { sender, child, output, lines: Vec::new() }
+    }
+
+    /// Returns an agent that has acknowledged [`MESSAGES`] messages.
+    fn build() -> Self {
+        let mut backlog = Self::empty();
+        for _ in 0..MESSAGES {
+            backlog.sender.ask(&format!("send slow {}", "x".repeat(1000)), "sent");
+        }
+        backlog
     }
 
     /// Reads a line after each pause until the agent exits, and then the rest.
@@ -57,12 +63,16 @@ impl Backlog {
         self.lines.iter().filter(|line| line.contains("xxx") && line.ends_with('}')).count()
     }
 
-    /// Checks that the agent has failed, and has reported each message that it didn't print.
-    fn assert_loss_is_reported(&mut self) {
+    /// Checks that the agent has failed, and returns how many lines it reports as lost.
+    fn lost(&mut self) -> usize {
         assert_eq!(wait_for_end(&mut self.child).code(), Some(1));
         let log = io::read_to_string(log_of(&mut self.child)).unwrap();
         let (_, rest) = log.split_once("lost lines: ").unwrap_or_else(|| panic!("{log}"));
-        let lost: usize = rest.lines().next().unwrap().parse().unwrap();
+        rest.lines().next().unwrap().trim_start_matches("at least ").parse().unwrap()
+    }
+
+    fn assert_loss_is_reported(&mut self) {
+        let lost = self.lost();
         // A few lines about the stop itself are lost too.
         let total = self.printed() + lost;
         assert!((MESSAGES..MESSAGES + 10).contains(&total), "{lost} lost of {total}");
@@ -98,6 +108,29 @@ fn a_stop_with_a_slow_reader_fits_the_grace_period() {
 
     backlog.assert_loss_is_reported();
     backlog.sender.event_of("leave", "slow");
+}
+
+#[test]
+#[ignore = "slow"]
+fn broadcasts_that_the_shutdown_skips_count_as_lost_lines() {
+    const BROADCASTS: usize = 1500;
+
+    let mut backlog = Backlog::empty();
+    let mut witness = Agent::start("witness", &["--join", &backlog.sender.addr]);
+    witness.event_of("join", "slow");
+    backlog.sender.event_of("join", "witness");
+    for _ in 0..BROADCASTS {
+        backlog.sender.ask(&format!("broadcast {}", "x".repeat(200)), "broadcast");
+    }
+    for _ in 0..BROADCASTS {
+        witness.event("message");
+    }
+    witness.ask("send slow last", "sent");
+
+    signal(&backlog.child, "TERM");
+    backlog.read(Duration::from_millis(10), |_| {});
+    assert!(backlog.printed() < BROADCASTS);
+    assert!(backlog.lost() > 0);
 }
 
 #[test]
