@@ -71,8 +71,8 @@ macro_rules! stream_config {
                 }
             }
 
-            /// Builds the pool's config. A new `TcpConfig` field causes a compile error here until
-            /// it's added to the list below.
+            /// Builds the pool's config. A `TcpConfig` field that isn't in the list below keeps its
+            /// default.
             pub(super) fn for_pool(&self) -> TcpConfig {
                 TcpConfig { $($limit: self.$limit,)* ..TcpConfig::new(self.advertise_addr) }
             }

@@ -28,7 +28,7 @@ async fn repeated_cuts_converge_without_a_whole_state() {
             world.converge().await;
         }
         assert_eq!(world.states().await, 0, "{setup:?}");
-        assert!(world.total(|stats| stats.broadcasts_pulled).await > 0 || setup.is_quic);
+        assert!(world.total(|stats| stats.broadcasts_pulled).await > 0, "{setup:?}");
     }
 }
 
