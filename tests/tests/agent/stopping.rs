@@ -63,20 +63,23 @@ impl Backlog {
         self.lines.iter().filter(|line| line.contains("xxx") && line.ends_with('}')).count()
     }
 
-    /// Checks that the agent has failed, and returns how many lines it reports as lost.
-    fn lost(&mut self) -> usize {
+    /// Checks that the agent has failed, and returns its log.
+    fn log_of_failure(&mut self) -> String {
         assert_eq!(wait_for_end(&mut self.child).code(), Some(1));
-        let log = io::read_to_string(log_of(&mut self.child)).unwrap();
-        let (_, rest) = log.split_once("lost lines: ").unwrap_or_else(|| panic!("{log}"));
-        rest.lines().next().unwrap().trim_start_matches("at least ").parse().unwrap()
+        io::read_to_string(log_of(&mut self.child)).unwrap()
     }
 
     fn assert_loss_is_reported(&mut self) {
-        let lost = self.lost();
+        let lost = number_after("lost lines: ", &self.log_of_failure());
         // A few lines about the stop itself are lost too.
         let total = self.printed() + lost;
         assert!((MESSAGES..MESSAGES + 10).contains(&total), "{lost} lost of {total}");
     }
+}
+
+fn number_after(label: &str, log: &str) -> usize {
+    let (_, rest) = log.split_once(label).unwrap_or_else(|| panic!("no {label:?} in {log}"));
+    rest.split_whitespace().find_map(|word| word.parse().ok()).unwrap()
 }
 
 impl Drop for Backlog {
@@ -129,8 +132,8 @@ fn broadcasts_that_the_shutdown_skips_count_as_lost_lines() {
 
     signal(&backlog.child, "TERM");
     backlog.read(Duration::from_millis(10), |_| {});
-    assert!(backlog.printed() < BROADCASTS);
-    assert!(backlog.lost() > 0);
+    let log = backlog.log_of_failure();
+    assert!(number_after("lost lines: ", &log) >= number_after("skipped=", &log), "{log}");
 }
 
 #[test]
