@@ -79,6 +79,7 @@ impl Node {
                 self.running.push((request.id, is_pull));
             }
         }
+        self.machine.check_invariants(self.now);
         assert!(self.running.len() <= 5, "more than four pulls and one fetch are running");
     }
 }

@@ -5,6 +5,7 @@
 #![allow(missing_debug_implementations, reason = "these wrappers are no part of the API")]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use memberlist_protocol::Member;
 
@@ -14,6 +15,14 @@ use crate::events::hub::Hub;
 use crate::events::{Event, Notice};
 use crate::handle::builder::check::layers;
 use crate::layers::{LayerError, Layers};
+
+pub(crate) static CHECKS_INVARIANTS: AtomicBool = AtomicBool::new(false);
+
+/// Makes the nodes that this process starts from now on check the invariants of their state
+/// machines. A node that finds one broken panics.
+pub fn check_invariants() {
+    CHECKS_INVARIANTS.store(true, Ordering::Relaxed);
+}
 
 /// The label and encryption layers of a node.
 pub struct NodeLayers(Layers);

@@ -33,6 +33,24 @@ pub struct SuspicionView {
 
 #[doc(hidden)]
 impl Membership {
+    /// Checks the invariants that hold between any two calls, and panics if one is broken. The
+    /// state machine never calls this itself.
+    ///
+    /// Returns about how many items it visited, so that a long simulation can space its checks.
+    pub fn check_invariants(&self, now: Instant) -> usize {
+        let own = self.own_record();
+        assert_eq!(own.incarnation(), self.local.incarnation());
+        assert_eq!(own.state(), if self.has_left() { NodeState::Left } else { NodeState::Alive });
+
+        self.prober.check_invariants(&self.timers, &self.config);
+        self.sync.check_invariants(&self.timers);
+        self.members.check_invariants(&self.timers, &self.config)
+            + self.gossip.check_invariants(&self.timers)
+            + self.io.check_invariants()
+            + self.check_user_invariants(now)
+            + self.check_member_state_invariants()
+    }
+
     /// Applies one alive message.
     pub fn testing_alive(&mut self, alive: &Alive<'_>, now: Instant) {
         self.alive(alive, &[], now);

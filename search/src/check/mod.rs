@@ -165,7 +165,7 @@ pub(crate) enum Promise {
     /// In the end, the cluster sends little more than a fresh one, if it has removed all stopped
     /// members.
     IdleTraffic,
-    /// No task panics.
+    /// No task panics. A node does if an invariant of its state machine is broken.
     NoPanic,
 
     // The following promises hold on an ordinary day. Those about listed members end when a process

@@ -55,6 +55,8 @@ pub struct World<W: Watch = ()> {
     idle_streams: Vec<IdleStream>,
     trace: Trace,
     steps: u64,
+    /// The step after which a state machine next checks its invariants.
+    next_check: u64,
     stream_bytes: u64,
     streams: u64,
     serving_time: Duration,
@@ -87,6 +89,7 @@ impl<W: Watch> World<W> {
             idle_streams: Vec::new(),
             trace: Trace::default(),
             steps: 0,
+            next_check: 0,
             stream_bytes: 0,
             streams: 0,
             serving_time: Duration::ZERO,

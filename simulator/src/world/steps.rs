@@ -12,6 +12,9 @@ use crate::network::ProcessId;
 use crate::process::{Arrival, Departure, ExchangeId, Pause, PendingRequest};
 use crate::time::Time;
 
+/// Spaces the checks of invariants, so that they take little time at any cluster size.
+const STEPS_PER_CHECKED_ITEM: u64 = 4;
+
 impl<W: Watch> World<W> {
     /// Handles the next event, if it is due by `end`.
     pub(super) fn step(&mut self, end: Time) -> bool {
@@ -200,7 +203,17 @@ impl<W: Watch> World<W> {
             }
         }
         self.watch.stepped(self.now, &self.processes[id as usize]);
+        self.check_invariants(id);
         self.schedule_wake(id);
+    }
+
+    fn check_invariants(&mut self, id: ProcessId) {
+        if self.steps >= self.next_check
+            && let Some(machine) = &self.processes[id as usize].machine
+        {
+            let items = machine.check_invariants(self.instant());
+            self.next_check = self.steps + STEPS_PER_CHECKED_ITEM * items as u64;
+        }
     }
 
     fn schedule_wake(&mut self, id: ProcessId) {

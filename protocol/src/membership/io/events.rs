@@ -50,6 +50,12 @@ impl Io {
         Some(event)
     }
 
+    pub(crate) fn check_invariants(&self) -> usize {
+        let is_message = |event: &&Event| matches!(event, Event::UserMessage { .. });
+        assert_eq!(self.events.messages, self.events.queue.iter().filter(is_message).count());
+        self.events.queue.len()
+    }
+
     pub(crate) fn peek_event(&self) -> Option<&Event> {
         self.events.queue.front()
     }

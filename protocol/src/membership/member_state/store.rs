@@ -226,6 +226,16 @@ impl Store {
         unconfirmed.map(|(member, _)| member.clone()).collect()
     }
 
+    pub(super) fn check_invariants(&self) -> usize {
+        let hashes = self.iter().map(|(member, copy)| copy.hash(member));
+        assert_eq!(self.digest, Digest(hashes.fold(0, u64::wrapping_add)));
+        let live = self.live.values().map(|copy| copy.state.size());
+        let kept = self.retired.values().filter_map(|retired| Some(retired.state.as_ref()?.size()));
+        assert_eq!((self.live_bytes, self.retired_bytes), (live.sum(), kept.sum()));
+        assert!(self.live.values().all(|copy| copy.state.version() > 0));
+        self.live.len() + self.retired.len()
+    }
+
     pub(super) fn next_expiry(&self) -> Option<Instant> {
         let kept = self.retired.values().filter(|retired| retired.state.is_some());
         let unconfirmed = self.live.values().filter_map(|copy| copy.unconfirmed_since);

@@ -98,6 +98,11 @@ impl Tombstones {
         self.next += 1;
     }
 
+    pub(super) fn check_invariants(&self) -> usize {
+        assert!(self.by_name.len() == self.by_age.len() && self.by_age.len() <= self.max);
+        self.by_age.len()
+    }
+
     /// Evicts an old tombstone, preferring left members because a dead one may just be partitioned.
     fn evict(&mut self) {
         // Spare the newer half, which we still need to reject delayed updates.

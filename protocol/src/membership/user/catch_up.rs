@@ -88,6 +88,15 @@ impl CatchUp {
         self.failures < 2
     }
 
+    fn may_pull(&self) -> bool {
+        !self.wants.is_empty() && self.running.len() < MAX_PULLS
+    }
+
+    /// Returns until when the backoff, or an exchange that hasn't stalled, delays the next pull.
+    fn next_pull_at(&self) -> Option<Instant> {
+        self.retry_at.max(self.stalls_at.filter(|_| self.running.len() + self.cover.len() > 0))
+    }
+
     fn time_since_join(&self, now: Instant) -> Duration {
         self.joined_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
@@ -150,12 +159,10 @@ impl Membership {
         self.confirm_heads();
         let catch_up = &mut self.user.catch_up;
         self.timers.clear(&mut catch_up.timer);
-        if catch_up.wants.is_empty() || catch_up.running.len() >= MAX_PULLS {
+        if !catch_up.may_pull() {
             return;
         }
-        let stalls_at =
-            catch_up.stalls_at.filter(|_| catch_up.running.len() + catch_up.cover.len() > 0);
-        if let Some(due) = catch_up.retry_at.max(stalls_at).filter(|due| now < *due) {
+        if let Some(due) = catch_up.next_pull_at().filter(|due| now < *due) {
             catch_up.timer = Some(self.timers.arm(due, Timer::CatchUp));
             return;
         }
@@ -192,6 +199,18 @@ impl Membership {
         self.user.catch_up.running.push((id, want));
         // Arm the timer for the other wants, in case this pull stalls.
         self.continue_catch_up(now);
+    }
+
+    pub(super) fn check_catch_up_invariants(&self, now: Instant) {
+        let catch_up = &self.user.catch_up;
+        let CatchUp { wants, running, cover, owed_confirmations, .. } = catch_up;
+        assert!(wants.len().max(owed_confirmations.len()) <= MAX_WANTS);
+        assert!(running.len() <= MAX_PULLS);
+        assert_eq!(running.len(), self.io.count_exchanges(Purpose::CatchUp));
+        assert_eq!(cover.len().min(1), self.io.count_exchanges(Purpose::Cover));
+
+        let is_delayed = catch_up.next_pull_at().is_some_and(|due| now < due);
+        self.timers.assert_armed(catch_up.timer, catch_up.may_pull() && is_delayed);
     }
 
     /// Takes the newest want that is still open.

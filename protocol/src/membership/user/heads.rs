@@ -118,7 +118,7 @@ impl Membership {
         }
     }
 
-    fn own_run(&self) -> RunKey {
+    pub(super) fn own_run(&self) -> RunKey {
         run_key(self.local.id(), self.user.epoch)
     }
 

@@ -262,6 +262,26 @@ impl Log {
         }
     }
 
+    pub(super) fn check_invariants(&self) -> usize {
+        let payloads = self.entries.values().filter_map(|entry| entry.payload.as_deref());
+        let bytes = ENTRY_BYTES * self.entries.len() + payloads.map(<[u8]>::len).sum::<usize>();
+        assert!(self.bytes == bytes && bytes <= MAX_BYTES);
+        assert!(self.order.len() == self.entries.len() && self.settled <= self.order.len());
+        assert!(self.order.iter().all(|id| self.entries.contains_key(id)));
+
+        assert_eq!(self.news.len(), self.runs.len());
+        for (&key, run) in &self.runs {
+            assert!(self.news.contains(&(run.news_at, key)));
+            let next = run.through.checked_add(1);
+            assert!(next.is_none_or(|next| !self.entries.contains_key(&(key, next))));
+        }
+        for ((_, name), id) in &self.named {
+            let current = self.entries.get(id).filter(|entry| entry.payload.is_some());
+            assert_eq!(current.map(|entry| entry.kind), Some(BroadcastKind::Named(*name)));
+        }
+        self.entries.len() + self.runs.len()
+    }
+
     /// Drops old entries, and runs that have ended.
     ///
     /// We keep such a run for twice as long as we serve it. Otherwise a member that drops it a
