@@ -9,8 +9,10 @@ use bytes::Bytes;
 pub use super::gossip::encoded::Part;
 pub use super::gossip::queue::{BroadcastQueue, Space};
 pub use super::scale::{push_pull_interval, retransmit_limit};
+use super::sync::SyncReason;
 use super::table::members::Record;
 pub use super::table::reap::partition_to_end;
+use super::table::suspicion::Cause;
 pub use super::table::suspicion::{suspicion_timeout, suspicion_timeout_after};
 use super::{Membership, Relation};
 use crate::message::{Alive, Dead, Message, Suspect};
@@ -58,7 +60,7 @@ impl Membership {
 
     /// Applies one suspect message.
     pub fn testing_suspect(&mut self, suspect: &Suspect<'_>, now: Instant) {
-        self.suspect(suspect, now);
+        self.suspect(suspect, Cause::Gossip, now);
     }
 
     /// Applies one dead message.
@@ -101,7 +103,7 @@ impl Membership {
 
     /// Starts a delta sync with this peer.
     pub fn testing_sync(&mut self, peer: Peer, now: Instant) {
-        self.begin_sync(peer, (0, 0), true, now);
+        self.begin_sync(peer, (0, 0), SyncReason::ViewsDiffer, now);
     }
 
     /// Merges all received states.

@@ -1,5 +1,6 @@
 //! The log of nodes. A quiet cluster writes nothing above `debug`, and peers cannot flood the log.
 
+mod decisions;
 mod keys;
 mod rate_limits;
 
@@ -28,6 +29,7 @@ use tracing_subscriber::registry::LookupSpan;
 #[derive(Clone, Debug)]
 struct Line {
     level: Level,
+    target: &'static str,
     message: String,
     /// Each as `name=value`.
     fields: Vec<String>,
@@ -61,6 +63,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Log {
         let scope = context.event_scope(event).into_iter().flat_map(|scope| scope.from_root());
         let mut line = Line {
             level: *event.metadata().level(),
+            target: event.metadata().target(),
             message: String::new(),
             fields: Vec::new(),
             spans: scope.map(|span| span.name()).collect(),

@@ -21,6 +21,7 @@ use crate::membership::io::outgoing::Report;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::table::extension;
 use crate::membership::table::members::{Record, Tenancy};
+use crate::membership::table::suspicion::Cause;
 use crate::membership::table::transition::{check_compatible, check_versions};
 use crate::membership::{Membership, Refusal};
 use crate::message::Dead;
@@ -278,7 +279,7 @@ impl Membership {
         match left {
             0 => {
                 if let Some(position) = self.set_tenancy(&owner, Tenancy::Vacant) {
-                    self.suspect_on_evidence(position, now);
+                    self.suspect_on_evidence(position, Cause::NameClaimed, now);
                 }
             }
             left => self.ping_owner(owner, claim, left, now),
@@ -310,6 +311,7 @@ impl Membership {
         }
         let incarnation = record.incarnation();
         let own = self.local.id().clone();
+        debug!(self, node = ?name, addr = %member.addr, "another member has the address");
         self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
     }
 

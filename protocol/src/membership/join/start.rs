@@ -82,6 +82,7 @@ impl Membership {
     /// Marks a member as dead because the seed lists a different run of it, so that the seed's
     /// record can replace ours.
     fn end_former_run(&mut self, position: usize, now: Instant) {
+        debug!(self, node = ?self.members.at(position).id, "the seed lists another run");
         let declared_by = self.local.id().clone();
         let probe = None;
         let suspicion = None;

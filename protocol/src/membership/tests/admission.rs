@@ -263,7 +263,7 @@ fn a_member_is_dead_at_once_if_its_address_answers_for_another_name() {
 #[test]
 fn an_unconfirmed_suspicion_is_sent_again() {
     let mut one = SingleNode::with_members(quiet(), 30);
-    one.machine.suspect(&Suspect { incarnation: 1, node: "n5", from: "n0" }, one.now);
+    one.machine.testing_suspect(&Suspect { incarnation: 1, node: "n5", from: "n0" }, one.now);
     let suspicions = |sent: &[Sent]| {
         let is_one =
             |message: &Message<'_>| matches!(message, Message::Suspect(s) if s.node == "n5");

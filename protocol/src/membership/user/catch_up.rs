@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::replace;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use super::UserBroadcasts;
@@ -18,7 +19,7 @@ use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::Doubling;
 use crate::membership::table::members::Record;
 use crate::membership::timer::{Timer, TimerKey};
-use crate::membership::{Membership, OperationId, StreamRequestKind, StreamResponse};
+use crate::membership::{Membership, OperationId, Shown, StreamRequestKind, StreamResponse};
 use crate::message::{Broadcast, BroadcastKind};
 use crate::node::{NodeId, Peer};
 use crate::wire::catch_up::{self, Head, Held, MAX_ITEMS, Pull, PulledRun, Range, RunKey, SAMPLE};
@@ -127,6 +128,13 @@ impl UserBroadcasts {
         head.through > self.log.through(head.run)
     }
 
+    /// Returns the numbers between ours and each head, with their origin if we know it.
+    fn behind(&self, heads: &[Head]) -> Vec<(Option<&NodeId>, RangeInclusive<u64>)> {
+        let origin = |head: &Head| self.log.runs.get(&head.run).map(|run| &run.origin);
+        let first = |head: &Head| self.log.through(head.run).saturating_add(1);
+        heads.iter().map(|head| (origin(head), first(head)..=head.through)).collect()
+    }
+
     fn held(&self, run: RunKey) -> Held {
         let through = self.log.through(run);
         let mut ranges: Vec<Range> = Vec::new();
@@ -192,6 +200,8 @@ impl Membership {
             runs: runs.into_iter().take(MAX_ITEMS).map(|run| self.user.held(run)).collect(),
         };
 
+        let peer = Shown(&want.peer);
+        debug!(self, %peer, behind = ?self.user.behind(&want.heads), "pulling broadcasts");
         let kind = StreamRequestKind::CatchUp { body: catch_up::encode(&pull).into() };
         let id = self.start_exchange(want.peer.clone(), kind, Purpose::CatchUp);
         self.stats.broadcast_pulls += 1;
@@ -324,6 +334,7 @@ impl Membership {
             }
         }
 
+        debug!(self, peer = %Shown(peer), not_in_logs = ?self.user.behind(&gaps), "fetching state");
         let catch_up = &mut self.user.catch_up;
         catch_up.has_asked_other = false;
         catch_up.cover = gaps;
