@@ -1,4 +1,4 @@
-//! Runs QUIC over an in-memory network, for the fault search and virtual-time tests.
+//! Runs QUIC over an in-memory network, for tests in virtual time.
 
 #![cfg_attr(
     not(feature = "in-memory"),
@@ -9,18 +9,23 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
-use memberlist_transport::Transport;
 use memberlist_transport::memory::MemoryProcess;
+use memberlist_transport::{Transport, lock};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use quinn_udp::{RecvMeta, Transmit};
 
 #[derive(Clone, Debug)]
 pub(crate) struct MemoryHost {
-    pub(crate) socket: Arc<dyn AsyncUdpSocket>,
+    pub(crate) socket: Arc<dyn ClosableSocket>,
     pub(crate) process: MemoryProcess,
+}
+
+/// A socket whose address can be freed while quinn still holds it.
+pub(crate) trait ClosableSocket: AsyncUdpSocket {
+    fn close(&self);
 }
 
 impl MemoryHost {
@@ -30,26 +35,58 @@ impl MemoryHost {
     }
 }
 
+#[cfg(feature = "in-memory")]
+impl crate::QuicTransport {
+    /// Runs QUIC on a [`MemoryNetwork`](memberlist_transport::memory::MemoryNetwork), for tests
+    /// with a paused clock. It uses no certificates, so the node must have keys.
+    ///
+    /// Streams travel in packets too, so only the network's faults for packets apply, and a
+    /// crashed process looks like a lost host. Closing the transport frees the address of `host`.
+    ///
+    /// # Errors
+    /// Fails like [`bind`](Self::bind).
+    pub fn in_memory(
+        host: memberlist_transport::memory::MemoryTransport,
+    ) -> Result<Self, crate::BindError> {
+        let process = host.process().clone();
+        Self::bind(crate::QuicConfig::in_memory(host, process)?)
+    }
+}
+
+#[cfg(feature = "in-memory")]
 impl crate::QuicConfig {
-    /// Creates a config without certificates that sends its datagrams through `host`. Not a stable
-    /// API.
-    #[cfg(feature = "in-memory")]
-    #[doc(hidden)]
+    /// Creates the config of [`QuicTransport::in_memory`](crate::QuicTransport::in_memory), so that
+    /// a test can change its settings or wrap `host`. Get `process` from
+    /// [`Transport::memory_process`].
+    ///
+    /// # Errors
+    /// Fails like [`without_certificates`](Self::without_certificates).
     pub fn in_memory(
         host: impl Transport,
         process: MemoryProcess,
     ) -> Result<Self, crate::TlsError> {
-        let mut config = Self::without_certificates(host.advertise_addr())?;
-        config.memory = Some(MemoryHost { socket: Arc::new(MemorySocket(host)), process });
-        Ok(config)
+        let addr = host.advertise_addr();
+        let socket = Arc::new(MemorySocket { addr, host: Mutex::new(Some(host)) });
+        let memory = Some(MemoryHost { socket, process });
+        Ok(Self { memory, ..Self::without_certificates(addr)? })
     }
 }
 
-struct MemorySocket<T>(T);
+struct MemorySocket<T> {
+    addr: SocketAddr,
+    /// `None` once it is closed, when it neither sends nor receives.
+    host: Mutex<Option<T>>,
+}
 
 impl<T: Transport> fmt::Debug for MemorySocket<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("MemorySocket").field(&self.0.advertise_addr()).finish()
+        f.debug_tuple("MemorySocket").field(&self.addr).finish()
+    }
+}
+
+impl<T: Transport> ClosableSocket for MemorySocket<T> {
+    fn close(&self) {
+        lock(&self.host).take();
     }
 }
 
@@ -59,10 +96,11 @@ impl<T: Transport> AsyncUdpSocket for MemorySocket<T> {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let Some(host) = &*lock(&self.host) else { return Ok(()) };
         let to = transmit.destination.into();
         // One poll is enough, because only a frozen process would block. As with UDP, an error just
         // loses the datagram.
-        let sending = pin!(self.0.send_packet(&to, transmit.contents));
+        let sending = pin!(host.send_packet(&to, transmit.contents));
         let _ = sending.poll(&mut Context::from_waker(Waker::noop()));
         Ok(())
     }
@@ -73,15 +111,16 @@ impl<T: Transport> AsyncUdpSocket for MemorySocket<T> {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let Some(host) = &*lock(&self.host) else { return Poll::Pending };
         // Once the process has exited, this error stops quinn's drivers.
-        let received = ready!(self.0.poll_recv_packet(cx, &mut bufs[0]));
+        let received = ready!(host.poll_recv_packet(cx, &mut bufs[0]));
         let (len, source) = received.map_err(io::Error::other)?;
         meta[0] = RecvMeta { addr: source.addr, len, stride: len, ..RecvMeta::default() };
         Poll::Ready(Ok(1))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.0.advertise_addr())
+        Ok(self.addr)
     }
 
     fn may_fragment(&self) -> bool {

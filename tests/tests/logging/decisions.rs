@@ -104,7 +104,7 @@ async fn syncs_pulls_fetches_and_waits_give_their_reasons() {
     // The broadcast and the change of metadata are both older than gossip and the logs reach.
     cluster.network().partition(&[addr(0), addr(1)], &[addr(2)]);
     nodes[0].broadcast("missed").await.unwrap();
-    nodes[0].update_meta("changed", SECOND * 10).await.unwrap();
+    nodes[0].update_meta("changed").await.unwrap();
     sleep(400 * SECOND).await;
     cluster.network().heal();
     nodes[0].broadcast("later").await.unwrap();
@@ -117,7 +117,7 @@ async fn syncs_pulls_fetches_and_waits_give_their_reasons() {
 
     let late = cluster.start_and_join(3, plain("d")).await;
     cluster.network().partition(&[addr(0), addr(2), addr(3)], &[addr(1)]);
-    late.update_meta("changed", SECOND * 10).await.unwrap();
+    late.update_meta("changed").await.unwrap();
     sleep(2 * SECOND).await;
     cluster.network().heal();
     sleep(10 * SECOND).await;
@@ -137,7 +137,7 @@ async fn every_line_identifies_its_node_and_none_has_content_or_a_raw_name() {
         nodes[2].broadcast(SECRET.repeat(len)).await.unwrap();
         nodes[2].update_state(StateBatch::new().set(SECRET, SECRET.repeat(len))).await.unwrap();
     }
-    nodes[2].update_meta(SECRET, SECOND * 10).await.unwrap();
+    nodes[2].update_meta(SECRET).await.unwrap();
     sleep(SECOND).await;
     cluster.network().partition(&[addr(0), addr(1)], &[addr(2)]);
     sleep(40 * SECOND).await;
@@ -147,7 +147,7 @@ async fn every_line_identifies_its_node_and_none_has_content_or_a_raw_name() {
     let lines = take_decisions(&log, Level::TRACE);
     assert_tells(&lines, &[&["sending packet", "len="], &["received packet", "len="]]);
     assert_tells(&lines, &[&["suspecting member", r"c\n\u{1b}[2J\u{202e}"]]);
-    let key = key(1).to_base64();
+    let key = key(1).to_base64().to_string();
     for line in lines {
         assert!(line.contains(" own=\""), "{line}");
         for hidden in [SECRET, "122, 122", &key, "\n", "\u{1b}", "\u{202e}"] {

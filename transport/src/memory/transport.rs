@@ -28,6 +28,11 @@ impl MemoryTransport {
         Self { network, endpoint }
     }
 
+    /// Like [`Transport::memory_process`], which never returns `None` here.
+    pub fn process(&self) -> &MemoryProcess {
+        &self.endpoint.process
+    }
+
     fn close_now(&self) {
         self.network.remove(&self.endpoint);
         self.endpoint.close();

@@ -12,6 +12,7 @@ mod proxies;
 mod quic;
 mod quic_congestion;
 mod quic_hosts;
+mod quic_in_memory;
 mod quic_keys;
 pub(crate) mod quic_links;
 mod wrapper;
