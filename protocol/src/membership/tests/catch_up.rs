@@ -232,3 +232,27 @@ proptest! {
         prop_assert_eq!(one.machine.stats().drops_total() - before, u64::from(served.is_err()));
     }
 }
+
+#[test]
+fn a_node_that_rejoins_long_after_its_leave_continues_its_numbers() {
+    let mut net = Net::cluster(3, Config::lan(), 1);
+    let send = |net: &mut Net, len| {
+        let payload = vec![1; len];
+        let sent = net.call(0, |machine, now| {
+            machine.broadcast(&payload, crate::Relation::Unique, crate::Priority::Normal, now)
+        });
+        sent.unwrap();
+        net.run(secs(5));
+    };
+    send(&mut net, 10);
+    net.call(0, |machine, now| machine.leave(now));
+    net.run(secs(700));
+    net.call(0, |machine, _| machine.join(peer(1)));
+    net.run(secs(5));
+
+    send(&mut net, 5000);
+    let is_large = |(_, event): &(_, Event)| {
+        matches!(event, Event::UserMessage { payload, .. } if payload.len() == 5000)
+    };
+    assert!(net.hosts[1..].iter().all(|host| host.events.iter().any(is_large)));
+}

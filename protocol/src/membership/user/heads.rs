@@ -73,7 +73,9 @@ impl Membership {
     /// Does the periodic work of catch-up.
     pub(crate) fn catch_up_tick(&mut self, now: Instant) {
         self.settle_log(now);
-        self.user.log.expire(|run| is_running(&self.members, run), now);
+        // Our own run outlasts a leave, because a rejoin continues its numbers.
+        let epoch = self.user.epoch;
+        self.user.log.expire(|run| run.epoch == epoch || is_running(&self.members, run), now);
         self.continue_catch_up(now);
 
         let UserBroadcasts { log, catch_up, .. } = &mut self.user;
