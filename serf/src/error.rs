@@ -58,5 +58,3 @@ pub enum SendError {
 pub(crate) fn check_len(len: usize, limit: usize) -> Result<(), SendError> {
     if len > limit { Err(SendError::TooLarge { len, limit }) } else { Ok(()) }
 }
-
-memberlist::transport::from_cause!(StartError::Randomness(rand::rngs::SysError));

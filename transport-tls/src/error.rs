@@ -96,8 +96,8 @@ pub enum TlsError {
     },
     /// The crypto provider lacks QUIC's initial cipher suite, TLS 1.3 with AES-128-GCM.
     #[cfg(feature = "quic")]
-    #[error("QUIC needs TLS 1.3 with AES-128-GCM")]
-    NotForQuic(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
+    #[error("QUIC needs TLS 1.3 with AES-128-GCM: {0}")]
+    NotForQuic(quinn::crypto::rustls::NoInitialCipherSuite),
     /// Either the new certificate or one of its issuers has expired, so every peer would reject it,
     /// or all CAs have expired, so this node would reject every peer.
     #[error("{what} has expired")]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use memberlist_protocol::wire::topics;
-use memberlist_protocol::{Capability, ExchangeError, Node, Peer};
+use memberlist_protocol::{ExchangeError, Node, Peer};
 use memberlist_transport::lock;
 use tokio::time::{Instant, timeout};
 
@@ -85,8 +85,7 @@ fn member_to_call(
     let recent = shared.recent_pulls.count(peer)?;
     let member = shared.hub.member(peer.name.as_ref()?)?.node;
     let pays_off = recent > 0 || streams.is_answering(&member);
-    let is_possible = body.len() <= PIECE_BYTES && member.supports(Capability::MultiplexesPulls);
-    (pays_off && is_possible).then_some(member)
+    (pays_off && body.len() <= PIECE_BYTES).then_some(member)
 }
 
 async fn ask_on_own_stream(

@@ -12,7 +12,6 @@ use bytes::Bytes;
 
 use super::outgoing::Outgoing;
 use super::received::Received;
-use crate::extensions::Capability;
 use crate::membership::{Event, Membership};
 use crate::message::{Early, Message};
 use crate::node::{NodeId, Peer};
@@ -46,18 +45,13 @@ impl Membership {
         self.send_later(to, Outgoing::Early { id, copy: None });
     }
 
-    /// Returns the next stamp for an early copy or a new stream, if the member accepts early
-    /// copies.
+    /// Returns the next stamp for an early copy or a new stream, if the member has a session.
     ///
     /// This takes the session from the member's record, because the one last seen at its address
     /// could be changed by a spoofed packet.
     #[doc(hidden)]
     pub fn stamp_for_member(&mut self, name: &NodeId) -> Option<Stamp> {
-        let node = self.members.known(name.as_str())?.node;
-        if !node.supports(Capability::TakesEarlyCopies) {
-            return None;
-        }
-        let session = node.extensions.session()?;
+        let session = self.members.known(name.as_str())?.node.extensions.session()?;
         Some(self.io.guard()?.stamp(session))
     }
 

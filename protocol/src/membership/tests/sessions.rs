@@ -325,16 +325,3 @@ fn a_forged_source_does_not_change_the_session_for_copies_and_openings() {
     assert!(one.machine.send_early_copy(Peer::named(addr(1), id(1)), [7; 16], "hello".into()));
     assert_eq!(next_packet(&mut one), Some((Some(member.session()), vec![MessageKind::Early])));
 }
-
-#[test]
-fn a_member_of_an_earlier_release_gets_no_early_copy() {
-    let mut one = SingleNode::with_app(quiet(), WithKeys);
-    one.add_members([2]);
-    // The capabilities of 0.1.6, and a run id with a session.
-    let extensions = b"\x01\x02\x7f\x01\x04\x05AAAAA";
-    one.receive(2, &[Message::announcement(alive("n1", 1, 1), extensions)]);
-    assert!(one.machine.member("n1").unwrap().node.extensions.session().is_some());
-
-    assert!(!one.machine.send_early_copy(Peer::named(addr(1), id(1)), [7; 16], "hello".into()));
-    assert_eq!(one.machine.stamp_for_member(&id(1)), None);
-}

@@ -59,7 +59,7 @@ impl Membership {
         sent_at: Instant,
         now: Instant,
     ) -> bool {
-        // Log duplicates too, because a member that can't catch up strips the kind from its copy.
+        // Log duplicates too, since `seen` may have closed a number that the log still lacks.
         let is_logged = broadcast.kind != BroadcastKind::Unlogged && self.own_record().catches_up();
         let is_current = !is_logged || self.user.log.insert(origin, broadcast, sent_at, now);
 
