@@ -27,6 +27,7 @@ struct Broadcast {
     listed: Vec<Rc<Process>>,
     /// The ids of the processes that have received it.
     receivers: Vec<usize>,
+    accepted_at: Option<Duration>,
 }
 
 /// All broadcasts of a run, by their numbers.
@@ -46,11 +47,13 @@ impl Ledger {
         let listed = members.iter().filter_map(|member| world.process_of(member)).collect();
 
         let mut broadcasts = self.broadcasts.borrow_mut();
-        broadcasts.push(Broadcast { from: Rc::clone(from), listed, receivers: Vec::new() });
+        let from = Rc::clone(from);
+        broadcasts.push(Broadcast { from, listed, receivers: Vec::new(), accepted_at: None });
         broadcasts.len() - 1
     }
 
     pub(crate) fn accept(&self, number: usize, at: Duration) {
+        self.broadcasts.borrow_mut()[number].accepted_at = Some(at);
         self.unchecked.borrow_mut().push_back((number, at));
         self.incomplete.borrow_mut().push((number, at));
     }
@@ -66,6 +69,31 @@ impl Ledger {
     }
 }
 
+/// Checks what the running processes still lack, once the cluster has recovered from all steps.
+pub(super) fn check_losses(world: &World) {
+    let scenario = &world.scenario;
+    if !scenario.settings.is_native() || !world.checks.history.borrow().is_whole {
+        return;
+    }
+
+    for (number, broadcast) in world.checks.broadcasts.broadcasts.borrow().iter().enumerate() {
+        let Broadcast { from, listed, receivers, accepted_at } = broadcast;
+        let Some(accepted_at) = *accepted_at else { continue };
+        let lacks = |process: &&Rc<Process>| {
+            process.id != from.id && process.is_running() && !receivers.contains(&process.id)
+        };
+        for missed in listed.iter().filter(lacks) {
+            let detail = format!("broadcast {number} of {from} has never reached {missed}");
+            let keeps_up = scenario
+                .flood_before(accepted_at)
+                .is_some_and(|it| !scenario.delays_messages(missed.slot, &(it.at..=world.now())));
+            if keeps_up {
+                report(world, Promise::FloodArrives, accepted_at, &detail);
+            }
+        }
+    }
+}
+
 pub(super) fn check(sample: &Sample<'_>) {
     check_delivery(sample);
     check_catch_up(sample);
@@ -76,7 +104,7 @@ fn check_delivery(sample: &Sample<'_>) {
     let mut unchecked = ledger.unchecked.borrow_mut();
     let due = unchecked.partition_point(|(_, at)| *at + DELIVERY_TIME <= sample.now);
     for (number, accepted_at) in unchecked.drain(..due) {
-        let Broadcast { from, listed, receivers } = &ledger.broadcasts.borrow()[number];
+        let Broadcast { from, listed, receivers, .. } = &ledger.broadcasts.borrow()[number];
         let period = sample.period(accepted_at, DELIVERY_TIME);
         let is_missed = |process: &&Rc<Process>| {
             process.id != from.id
@@ -106,7 +134,7 @@ fn check_catch_up(sample: &Sample<'_>) {
     let ledger = &sample.world.checks.broadcasts;
     let broadcasts = ledger.broadcasts.borrow();
     let lacking = |number: usize| {
-        let Broadcast { from, listed, receivers } = &broadcasts[number];
+        let Broadcast { from, listed, receivers, .. } = &broadcasts[number];
         listed.iter().filter(|it| it.id != from.id && !receivers.contains(&it.id))
     };
     let mut incomplete = ledger.incomplete.borrow_mut();

@@ -125,6 +125,9 @@ pub(crate) enum Promise {
     /// In the native format, a member that has missed a broadcast in a cut or a pause gets it
     /// within 5 s of the reunion.
     MissedBroadcastArrives,
+    /// In the native format, a member that keeps reading misses no broadcast of a flood, even if
+    /// all links are narrow.
+    FloodArrives,
     /// Without force or `give_up`, a member that has missed a key step gets the new key. That
     /// includes one that has left, and returns within the grace period of a schedule. With a join
     /// key, it holds for each host and after any command.
@@ -238,9 +241,10 @@ impl Checks {
         }
     }
 
-    /// Checks the calls and the key commands, long after the last of them has begun.
+    /// Checks the calls, broadcasts and key commands, long after the last of them has begun.
     pub(crate) fn check_ends(&self, world: &World) {
         self.calls.check_results(world);
+        broadcasts::check_losses(world);
         self.keys.check_all_ended(world);
     }
 

@@ -1,6 +1,7 @@
 //! Broadcasts. Each payload begins with [`MARK`] and the number of its broadcast.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::application::noise;
 use crate::check::World;
@@ -23,6 +24,19 @@ pub(super) async fn send(world: Rc<World>, from: Rc<Process>, bytes: usize) {
     world.log_call(format_args!("broadcast {number} of {from} returns {result:?}"));
     if result.is_ok() {
         ledger.accept(number, world.now());
+    }
+}
+
+/// Sends up to `most` broadcasts, one after the other, until this time.
+pub(super) async fn flood(
+    world: Rc<World>,
+    from: Rc<Process>,
+    bytes: usize,
+    most: usize,
+    until: Duration,
+) {
+    for _ in (0..most).take_while(|_| world.now() < until) {
+        send(Rc::clone(&world), Rc::clone(&from), bytes).await;
     }
 }
 

@@ -60,6 +60,13 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
                 }
             }
         }
+        Action::Flood { slots, bytes, most } => {
+            for process in slots.iter().filter_map(|slot| world.in_slot(slot)) {
+                let (world, from) = (Rc::clone(&world), Rc::clone(&process));
+                process.spawn(broadcasts::flood(world, from, bytes, most, step.end()));
+            }
+            world.sleep_until(step.end()).await;
+        }
         Action::ReplaceJoinKey { excluded } => join_keys::replace(&world, &step, excluded).await,
         Action::Keys { slot, command, key, is_forced } => {
             if let Some(process) = world.in_slot(slot) {

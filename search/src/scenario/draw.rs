@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::{
     Action, Address, CallKind, Calls, Effect, Ending, Handler, KeyCommand, LinkFault,
-    REPLACEMENT_TIME, Restart, Scenario, Settings, Slots, Step,
+    REPLACEMENT_TIME, Restart, Scenario, Settings, Slots, Step, load,
 };
 
 const MAX_STEPS: usize = 24;
@@ -123,6 +123,10 @@ impl Scenario {
             draw.add_lone_cut();
         } else if !settings.generates_keys && draw.rng.random_bool(0.33) {
             draw.add_calm_partition();
+        }
+        if settings.is_native() && !settings.generates_keys {
+            let at = draw.start_when_calm();
+            draw.steps.extend(load::draw(&mut draw.rng, &settings, at));
         }
         let steps = draw.steps;
         Self::with_steps(seed, settings, steps)

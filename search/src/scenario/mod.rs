@@ -11,6 +11,7 @@ mod daily;
 mod describe;
 mod draw;
 mod links;
+mod load;
 mod settings;
 
 use std::ops::RangeInclusive;
@@ -107,6 +108,13 @@ pub(crate) enum Action {
         slots: Slots,
         bytes: usize,
         times: u32,
+    },
+    /// Each sender broadcasts as fast as its node accepts, until the step ends or it has sent
+    /// `most` broadcasts.
+    Flood {
+        slots: Slots,
+        bytes: usize,
+        most: usize,
     },
     Keys {
         slot: usize,

@@ -251,8 +251,6 @@ fn a_node_that_rejoins_long_after_its_leave_continues_its_numbers() {
     net.run(secs(5));
 
     send(&mut net, 5000);
-    let is_large = |(_, event): &(_, Event)| {
-        matches!(event, Event::UserMessage { payload, .. } if payload.len() == 5000)
-    };
+    let is_large = |(_, event): &(_, Event)| matches!(event, Event::UserMessage { payload, .. } if payload.len() == 5000);
     assert!(net.hosts[1..].iter().all(|host| host.events.iter().any(is_large)));
 }
