@@ -1,5 +1,9 @@
 //! Heads and pulls of broadcasts: their limits, and input that is malformed or from strangers.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -7,11 +11,18 @@ use super::*;
 use crate::membership::user::log::run_key;
 use crate::message::{Broadcast, BroadcastKind};
 use crate::wire::catch_up::{self, Head, Heads, Pull, PulledEntry, PulledGap, PulledRun};
-use crate::{ExchangeError, Extensions, RunId, StreamRequest, StreamRequestKind, StreamResponse};
+use crate::{
+    ExchangeError, Extensions, Priority, Relation, RunId, StreamRequest, StreamRequestKind,
+    StreamResponse,
+};
 
 /// Has the members `n1` to `n6`, which can all catch up.
 fn node() -> SingleNode {
-    let mut one = SingleNode::with_members(quiet(), 6);
+    with_members(SingleNode::new(quiet()))
+}
+
+fn with_members(mut one: SingleNode) -> SingleNode {
+    one.add_members(1..=6);
     let extensions = Extensions::own(&[], false, "", RunId::new(1), None).with_catch_up(true);
     for i in 1..=6 {
         one.receive(i, &[Message::announcement(alive(&name(i), i, 2), extensions.as_bytes())]);
@@ -194,10 +205,89 @@ fn an_overtaken_value_is_not_delivered() {
 #[test]
 fn a_named_broadcast_replaces_one_of_another_priority() {
     let mut one = node();
-    for priority in [crate::Priority::Low, crate::Priority::High] {
-        one.machine.broadcast(b"x", crate::Relation::Named("a".into()), priority, one.now).unwrap();
+    for priority in [Priority::Low, Priority::High] {
+        one.machine.broadcast(b"x", Relation::Named("a".into()), priority, one.now).unwrap();
     }
     assert_eq!(one.machine.queued_broadcasts().1, 1);
+}
+
+fn serve(one: &mut SingleNode) -> Bytes {
+    one.machine.serve_catch_up(&peer(2), &pull_by("n2"), one.now).unwrap()
+}
+
+#[test]
+fn a_response_has_about_one_mebibyte_whatever_the_pull_allows() {
+    let mut one = node();
+    for sequence in 1..=2000 {
+        one.receive(1, &[broadcast(sequence, BroadcastKind::Unique, &[0; 1000])]);
+    }
+    one.advance(secs(1));
+    let body = serve(&mut one);
+    let run = catch_up::decode::<Vec<PulledRun<'_>>>(&body).unwrap().remove(0);
+    assert_eq!((run.head, run.through), (2000, (1_u64 << 20).div_ceil(1000 + 512)));
+}
+
+#[test]
+fn a_value_from_an_earlier_run_does_not_follow_its_replacement() {
+    let mut one = node();
+    let kind = BroadcastKind::Named([1; 5]);
+    one.advance(secs(10));
+    one.receive(1, &[broadcast(1, kind, b"new")]);
+    assert_eq!(one.event_names(), ["user message"]);
+
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    let entries = vec![PulledEntry { sequence: 7, kind, age: secs(5), payload: b"old" }];
+    let run = PulledRun { origin: "n1", epoch: 2, head: 7, through: 7, gap: None, entries };
+    let request = take_requests(&mut one).remove(0);
+    answer(&mut one, &request, StreamResponse::CatchUp(catch_up::encode(&vec![run]).into()));
+    assert_eq!(one.event_names(), [""; 0]);
+}
+
+/// An application with this much room for messages.
+#[derive(Clone, Default)]
+struct Inbox(Arc<AtomicUsize>);
+
+impl Application for Inbox {
+    fn message_room(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+}
+
+#[test]
+fn a_pull_waits_for_room_in_the_inbox() {
+    let inbox = Inbox::default();
+    let mut one = with_members(SingleNode::with_app(quiet(), inbox.clone()));
+    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+    assert_eq!(take_requests(&mut one), []);
+
+    inbox.0.store(700, Relaxed);
+    one.machine.catch_up_tick(one.now);
+    let StreamRequestKind::CatchUp { body } = take_requests(&mut one).remove(0).kind else {
+        panic!("the request is no pull");
+    };
+    assert_eq!(catch_up::decode::<Pull<'_>>(&body).unwrap().max_bytes, 700);
+}
+
+#[test]
+fn one_packet_gets_few_confirmations() {
+    let mut one = node();
+    let heads = vec![Head { run: run_key("n1", 1), through: 0 }];
+    let body = catch_up::encode(&Heads { sender: "n1", flags: catch_up::CONFIRM, heads });
+    one.sent.clear();
+    one.receive(1, &[Message::Heads(&body); 50]);
+    let replies = one.sent.iter().filter(|sent| sent.kinds().contains(&MessageKind::Heads)).count();
+    assert!((1..10).contains(&replies), "{replies}");
+}
+
+#[test]
+fn a_head_confirms_no_broadcast_that_is_yet_to_be_sent() {
+    let mut one = with_members(SingleNode::new(Config::lan()));
+    let heads = vec![Head { run: one.machine.own_run(), through: 9 }];
+    one.receive(1, &[Message::Heads(&catch_up::encode(&Heads { sender: "n1", flags: 0, heads }))]);
+
+    one.machine.broadcast(&[0; 5000], Relation::Unique, Priority::Normal, one.now).unwrap();
+    one.advance(ms(300));
+    assert_eq!(one.machine.unsent_broadcasts(), 1);
 }
 
 proptest! {
@@ -239,7 +329,7 @@ fn a_node_that_rejoins_long_after_its_leave_continues_its_numbers() {
     let send = |net: &mut Net, len| {
         let payload = vec![1; len];
         let sent = net.call(0, |machine, now| {
-            machine.broadcast(&payload, crate::Relation::Unique, crate::Priority::Normal, now)
+            machine.broadcast(&payload, Relation::Unique, Priority::Normal, now)
         });
         sent.unwrap();
         net.run(secs(5));

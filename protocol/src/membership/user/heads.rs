@@ -120,7 +120,7 @@ impl Membership {
         }
     }
 
-    pub(super) fn own_run(&self) -> RunKey {
+    pub(crate) fn own_run(&self) -> RunKey {
         run_key(self.local.id(), self.user.epoch)
     }
 

@@ -302,3 +302,17 @@ impl Log {
         self.named.shrink_to(2 * self.named.len());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pull_can_list_all_runs() {
+        let now = Instant::now();
+        let origin = NodeId::new("a").unwrap();
+        let mut log = Log::default();
+        let opened = (0..=MAX_ITEMS as u32).filter_map(|epoch| log.open(&origin, epoch, now));
+        assert_eq!(opened.count(), MAX_ITEMS);
+    }
+}
