@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::UserBroadcasts;
-use super::catch_up::MAX_WANTS;
 use super::log::{MAX_AGE, Run, run_key};
+use super::pulls::MAX_WANTS;
 use super::rounds::MAX_DELAY;
 use crate::membership::Membership;
 use crate::membership::io::outgoing::Outgoing;
@@ -38,6 +38,20 @@ const HEAD_BYTES: usize = 13;
 const FREQUENT_COUNT: usize = 12;
 const FREQUENT_WITHIN: Duration = Duration::from_secs(60);
 
+#[derive(Debug, Default)]
+pub(super) struct Announcements {
+    /// How many heads our last ping or ack had room for.
+    heads_per_ping: usize,
+    /// The peers that wait for our reply until we have their head, newest first.
+    owed_confirmations: Vec<(Peer, Head)>,
+    /// When we last announced heads because they didn't all fit in pings.
+    announced_at: Option<Instant>,
+    /// When a member that was unreachable last returned.
+    returned_at: Option<Instant>,
+    /// Until when members may need us for the pulled broadcasts that we have announced.
+    offered_until: Option<Instant>,
+}
+
 /// Returns whether the process that sent a run is still a member.
 pub(super) fn is_running(members: &Members, run: &Run) -> bool {
     let listed = members.get_live(&run.origin);
@@ -61,7 +75,7 @@ impl Membership {
     pub(crate) fn relies_on_catch_up(&self, now: Instant) -> bool {
         let is_recent = |at: Option<Instant>, age| at.is_some_and(|at| now < at + age);
         is_recent(self.user.log.arrival_of_last(FREQUENT_COUNT), FREQUENT_WITHIN)
-            && !is_recent(self.user.catch_up.unlogged_at, MAX_AGE)
+            && !is_recent(self.user.unlogged_at, MAX_AGE)
             && self.all_catch_up()
     }
 
@@ -78,12 +92,13 @@ impl Membership {
         self.user.log.expire(|run| run.epoch == epoch || is_running(&self.members, run), now);
         self.continue_catch_up(now);
 
-        let UserBroadcasts { log, catch_up, .. } = &mut self.user;
-        let is_returning = catch_up.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR);
-        let has_too_many = log.recent_heads(SHOWN_FOR, now).nth(catch_up.heads_per_ping).is_some();
+        let UserBroadcasts { log, announcements, .. } = &mut self.user;
+        let is_returning = announcements.returned_at.is_some_and(|at| now < at + ANNOUNCED_FOR);
+        let has_too_many =
+            log.recent_heads(SHOWN_FOR, now).nth(announcements.heads_per_ping).is_some();
         let heads: Vec<_> = if has_too_many {
             // Pings only have room for the newest heads, and may never show the others.
-            let since = catch_up.announced_at.replace(now);
+            let since = announcements.announced_at.replace(now);
             log.recent_heads(since.map_or(SHOWN_FOR, |at| SHOWN_FOR.min(now - at)), now).collect()
         } else {
             log.recent_heads(MAX_AGE, now).take(if is_returning { MAX_HEADS } else { 0 }).collect()
@@ -103,7 +118,7 @@ impl Membership {
     /// Returns whether broadcasts could be lost if this node stopped now.
     #[doc(hidden)]
     pub fn is_handing_over(&self, now: Instant) -> bool {
-        self.has_unconfirmed_broadcasts() || Some(now) < self.user.catch_up.offered_until
+        self.has_unconfirmed_broadcasts() || Some(now) < self.user.announcements.offered_until
     }
 
     /// Returns whether this node may be the only one that has its last broadcasts.
@@ -129,7 +144,7 @@ impl Membership {
         let now = self.clock;
         self.settle_log(now);
         let room = MAX_HEADS.min(writer.remaining() / 2 / HEAD_BYTES);
-        self.user.catch_up.heads_per_ping = room;
+        self.user.announcements.heads_per_ping = room;
         let heads = Vec::from_iter(self.user.log.recent_heads(SHOWN_FOR, now).take(room));
         if heads.is_empty() || !self.catches_up(to) {
             return;
@@ -141,7 +156,7 @@ impl Membership {
 
     /// Shows all heads to a member that was unreachable, since it may have missed older news too.
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
-        self.user.catch_up.returned_at = Some(now);
+        self.user.announcements.returned_at = Some(now);
         self.settle_log(now);
         let heads = Vec::from_iter(self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS));
         let to = self.members.get(name).map(|record| Peer::of(&record.node));
@@ -157,9 +172,9 @@ impl Membership {
 
     /// Replies to the peers that asked for confirmation, once we have caught up with them.
     pub(super) fn confirm_heads(&mut self) {
-        let UserBroadcasts { log, catch_up, .. } = &mut self.user;
+        let UserBroadcasts { log, announcements, .. } = &mut self.user;
         let has = |(_, head): &mut (Peer, Head)| log.through(head.run) >= head.through;
-        for (peer, head) in Vec::from_iter(catch_up.owed_confirmations.extract_if(.., has)) {
+        for (peer, head) in Vec::from_iter(announcements.owed_confirmations.extract_if(.., has)) {
             self.send_heads([peer], &[head], NO_FLAGS);
         }
     }
@@ -167,7 +182,7 @@ impl Membership {
     /// Sends heads that a pull has advanced to the receivers of a round.
     pub(super) fn announce_heads(&mut self, heads: &[Head], now: Instant) {
         if !heads.is_empty() {
-            self.user.catch_up.offered_until = Some(now + self.config.probe_timeout);
+            self.user.announcements.offered_until = Some(now + self.config.probe_timeout);
             let to = self.round_receivers(false, now);
             self.send_heads(to, heads, NO_FLAGS);
         }
@@ -215,7 +230,7 @@ impl Membership {
         }
 
         if heads.flags & CONFIRM != 0 && self.take_answer(received) {
-            let owed = &mut self.user.catch_up.owed_confirmations;
+            let owed = &mut self.user.announcements.owed_confirmations;
             owed.splice(..0, heads.heads.first().map(|head| (sender.clone(), *head)));
             owed.truncate(MAX_WANTS);
         }

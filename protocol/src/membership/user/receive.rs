@@ -72,7 +72,7 @@ impl Membership {
             return false;
         }
         if !is_logged {
-            self.user.catch_up.unlogged_at = Some(now);
+            self.user.unlogged_at = Some(now);
         }
         if is_current {
             self.deliver(from, Some(origin.clone()), payload);

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::catch_up::MAX_PULL_BYTES;
 use super::heads::is_running;
 use super::log::{Gap, Log, MAX_AGE};
+use super::pulls::MAX_PULL_BYTES;
 use crate::error::ExchangeError;
 use crate::membership::Membership;
 use crate::node::Peer;

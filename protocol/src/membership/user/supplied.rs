@@ -36,7 +36,7 @@ impl Membership {
 
         let mut accepted = Vec::new();
         for payload in self.app.user_broadcasts(overhead, free) {
-            self.user.catch_up.unlogged_at = Some(self.clock);
+            self.user.unlogged_at = Some(self.clock);
             self.send_supplied_across_zones(&payload);
             // Every message takes at least one byte more than its payload.
             if payload.len() < free {

@@ -1,0 +1,60 @@
+//! Remembers this node's join, which divides the broadcasts that it is owed from the older ones.
+//!
+//! A joiner gets no broadcast from before its join. Its seed's application state stands for those.
+
+use std::mem::replace;
+use std::time::{Duration, Instant};
+
+use super::UserBroadcasts;
+use super::log::MAX_AGE;
+use crate::node::{NodeId, Peer};
+
+#[derive(Debug, Default)]
+pub(super) struct Horizon {
+    /// When we started, or when our join began.
+    joined_at: Option<Instant>,
+    has_joined: bool,
+    /// The member whose application state we got at our join.
+    seed: Option<NodeId>,
+    has_asked_seed: bool,
+}
+
+impl Horizon {
+    /// Returns the time since our join.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        self.joined_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
+    }
+
+    /// Returns whether the state from our join has what `peer` has had for this long.
+    pub(super) fn covers(&self, peer: &Peer, age: Duration, now: Instant) -> bool {
+        // The seed may have been cut off from another peer, for as long as logs reach back.
+        let margin = if peer.name == self.seed { Duration::ZERO } else { MAX_AGE };
+        age >= self.age(now) + margin
+    }
+
+    /// Returns the seed, but only once after each join.
+    pub(super) fn take_seed(&mut self) -> Option<NodeId> {
+        if replace(&mut self.has_asked_seed, true) { None } else { self.seed.clone() }
+    }
+}
+
+impl UserBroadcasts {
+    pub(crate) fn note_join_attempt(&mut self, now: Instant) {
+        if !self.horizon.has_joined {
+            self.horizon.joined_at = Some(now);
+        }
+    }
+
+    /// Notes an exchange of states with another node. Only the first one since our start or our
+    /// leave is our join.
+    pub(crate) fn note_merge(&mut self, with: Option<&NodeId>) {
+        if !replace(&mut self.horizon.has_joined, true) {
+            self.horizon.seed = with.cloned();
+            self.horizon.has_asked_seed = false;
+        }
+    }
+
+    pub(crate) fn note_leave(&mut self) {
+        self.horizon.has_joined = false;
+    }
+}
