@@ -5,20 +5,26 @@
 //!
 //! A call lends its priority to the earlier ones that it conflicts with. If it overtook them, the
 //! older value would be queued last, and win.
+//!
+//! A call that waits for slow receivers steps aside, because `High` calls needn't wait for those.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::{Priority, Relation};
 use memberlist_transport::lock;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// Gives a call its relation back, and tells it whether it is in the line of `High` calls.
+type Turn = (Relation<Arc<str>>, bool);
 
 struct Call {
     payload: Bytes,
     relation: Relation<Arc<str>>,
-    /// Returns `relation` to the caller when its turn comes.
-    turn: oneshot::Sender<Relation<Arc<str>>>,
+    turn: oneshot::Sender<Turn>,
 }
 
 impl Call {
@@ -39,6 +45,8 @@ pub(crate) struct Calls {
     turns: u64,
     /// The call that has the turn.
     holder: Option<u64>,
+    /// Set while only `High` calls get the turn.
+    is_paused: bool,
     /// Indexed by priority, highest first, and then by number.
     waiting: [BTreeMap<u64, Call>; 3],
 }
@@ -66,13 +74,29 @@ impl Calls {
         self.last_number
     }
 
+    /// Puts the call that has the turn back in line, ahead of the later ones that it conflicts with.
+    fn pause(&mut self, number: u64, call: Call, line: usize) {
+        let conflicts = |at: &usize| self.waiting[*at].values().any(|it| it.conflicts_with(&call));
+        let line = (0..line).find(conflicts).unwrap_or(line);
+        self.waiting[line].insert(number, call);
+        (self.holder, self.is_paused) = (None, true);
+        self.pass_turn();
+    }
+
+    fn resume(&mut self) {
+        self.is_paused = false;
+        self.pass_turn();
+    }
+
     fn pass_turn(&mut self) {
         while self.holder.is_none() {
-            let firsts = self.waiting.iter_mut().filter_map(BTreeMap::first_entry);
-            let next = firsts.min_by_key(|it| if self.turns % 8 == 7 { *it.key() } else { 0 });
-            let Some((number, call)) = next.map(|it| it.remove_entry()) else { return };
+            let lines = self.waiting.iter_mut().take(if self.is_paused { 1 } else { 3 });
+            let firsts = lines.enumerate().filter_map(|(at, line)| Some((at, line.first_entry()?)));
+            let next = firsts.min_by_key(|(_, it)| if self.turns % 8 == 7 { *it.key() } else { 0 });
+            let Some((line, next)) = next else { return };
+            let (number, call) = next.remove_entry();
             self.turns += 1;
-            self.holder = call.turn.send(call.relation).is_ok().then_some(number);
+            self.holder = call.turn.send((call.relation, line == 0)).is_ok().then_some(number);
         }
     }
 }
@@ -94,8 +118,24 @@ impl<'a> Place<'a> {
         let (turn, granted) = oneshot::channel();
         let number = lock(calls).enter(Call { payload, relation, turn }, priority as usize);
         let place = Self { calls, number };
-        let relation = granted.await.expect("only its place removes a waiting call");
+        let (relation, _) = granted.await.expect("only its place removes a waiting call");
         (place, relation)
+    }
+
+    /// Leaves the turn to `High` calls for up to `pause`, and then waits for it again.
+    pub(super) async fn step_aside(
+        &self,
+        payload: Bytes,
+        relation: Relation<Arc<str>>,
+        priority: Priority,
+        pause: Duration,
+    ) -> Turn {
+        let (turn, mut granted) = oneshot::channel();
+        lock(self.calls).pause(self.number, Call { payload, relation, turn }, priority as usize);
+        let early = timeout(pause, &mut granted).await;
+        lock(self.calls).resume();
+        let turn = if let Ok(turn) = early { turn } else { granted.await };
+        turn.expect("only its place removes a waiting call")
     }
 }
 
@@ -106,7 +146,7 @@ impl Drop for Place<'_> {
         for line in &mut calls.waiting {
             line.remove(&self.number);
         }
-        calls.pass_turn();
+        calls.resume();
     }
 }
 

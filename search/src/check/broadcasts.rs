@@ -72,7 +72,7 @@ impl Ledger {
 /// Checks what the running processes still lack, once the cluster has recovered from all steps.
 pub(super) fn check_losses(world: &World) {
     let scenario = &world.scenario;
-    if !scenario.settings.is_native() || !world.checks.history.borrow().is_whole {
+    if !scenario.settings.is_native() || !world.checks.is_whole() {
         return;
     }
 

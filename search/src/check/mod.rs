@@ -241,6 +241,11 @@ impl Checks {
         }
     }
 
+    /// Returns whether all running processes listed exactly each other in the last sample.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.history.borrow().is_whole
+    }
+
     /// Checks the calls, broadcasts and key commands, long after the last of them has begun.
     pub(crate) fn check_ends(&self, world: &World) {
         self.calls.check_results(world);

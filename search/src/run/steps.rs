@@ -61,7 +61,10 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
             }
         }
         Action::Flood { slots, bytes, most } => {
-            for process in slots.iter().filter_map(|slot| world.in_slot(slot)) {
+            // A lone node would keep its whole flood for a member that may never come.
+            let is_whole = world.checks.is_whole() && world.running().len() > 1;
+            for process in slots.iter().filter_map(|slot| world.in_slot(slot)).filter(|_| is_whole)
+            {
                 let (world, from) = (Rc::clone(&world), Rc::clone(&process));
                 process.spawn(broadcasts::flood(world, from, bytes, most, step.end()));
             }

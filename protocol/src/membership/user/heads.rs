@@ -113,6 +113,7 @@ impl Membership {
         let gap = self.user.log.runs.get(&self.own_run()).and_then(|run| run.gap);
         self.user.confirmed = self.user.confirmed.max(gap.map_or(0, |gap| gap.last));
         self.seek_confirmation(now);
+        self.check_pace(now);
     }
 
     /// Returns whether broadcasts could be lost if this node stopped now.
@@ -188,13 +189,18 @@ impl Membership {
         }
     }
 
-    fn round_receivers(&mut self, is_author: bool, now: Instant) -> Vec<Peer> {
+    pub(super) fn round_receivers(&mut self, is_author: bool, now: Instant) -> Vec<Peer> {
         let mut positions = self.select(now).broadcast(SUCCESSORS).now;
         positions.extend(self.select(now).broadcast_across_zones(is_author, 1));
         positions.into_iter().map(|position| self.peer_at(position)).collect()
     }
 
-    fn send_heads(&mut self, to: impl IntoIterator<Item = Peer>, heads: &[Head], flags: u8) {
+    pub(super) fn send_heads(
+        &mut self,
+        to: impl IntoIterator<Item = Peer>,
+        heads: &[Head],
+        flags: u8,
+    ) {
         let count = (self.io.largest_part_bytes() / 2 / HEAD_BYTES).clamp(1, MAX_HEADS);
         let to = Vec::from_iter(to.into_iter().filter(|to| self.catches_up(to)));
         for heads in heads.chunks(count).take(MAX_PACKETS) {
@@ -227,6 +233,7 @@ impl Membership {
         let stays = heads.flags & LEFT == 0;
         if let Some(head) = heads.heads.iter().find(|head| stays && head.run == own) {
             self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
+            self.user.pace.note_head(heads.sender, head.through);
         }
 
         if heads.flags & CONFIRM != 0 && self.take_answer(received) {
