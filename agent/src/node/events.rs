@@ -129,6 +129,7 @@ pub(crate) fn event_report(event: Event) -> Option<Report> {
         Event::NameLost { owner } => {
             Report::NameLost { name: owner.id.to_string(), owner: owner.addr }
         }
+        Event::BroadcastsMissed => Report::BroadcastsMissed,
         Event::HealthChanged(score) => Report::Awareness { score },
         Event::Refuted { accusation, by, incarnation } => Report::Refuted {
             accusation: accusation.to_string(),

@@ -67,6 +67,8 @@ pub(crate) enum Report {
         name: String,
         owner: SocketAddr,
     },
+    /// This node has missed broadcasts for good.
+    BroadcastsMissed,
     /// This node has refuted a wrong or outdated state that member `by` sent about it.
     Refuted {
         accusation: String,
@@ -496,6 +498,7 @@ impl Report {
                 | Forgotten { .. }
                 | Conflict { .. }
                 | NameLost { .. }
+                | BroadcastsMissed
                 | Refuted { .. }
                 | Awareness { .. }
                 | PrimaryKey { .. }

@@ -58,6 +58,11 @@ impl Report {
                 name,
                 &format!("the process at {owner} keeps this name; this node is silent"),
             ),
+            Self::BroadcastsMissed => line(
+                "broadcasts_missed",
+                "",
+                "this node was cut off, or its output was read too slowly",
+            ),
             Self::Conflict { name, addr, other } => {
                 let claim = format!("the member at {addr} has this name; {other} uses it too");
                 line("conflict", name, &claim)

@@ -8,7 +8,7 @@
 
 use std::future::poll_fn;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::task::coop::unconstrained;
 
@@ -25,6 +25,8 @@ const STALE_SOCKETS: Duration = Duration::from_millis(10);
 const MAX_SOCKET_CHECKS: usize = 2;
 /// Timers this late count as a stall, during which we may have missed replies.
 const STALLED: Duration = Duration::from_millis(100);
+/// A smaller jump of the wall clock may just be a correction.
+const MIN_SUSPENSION: Duration = Duration::from_secs(5);
 
 impl Driver {
     /// Fires expired timers. `due` is the deadline that this iteration started with.
@@ -40,6 +42,17 @@ impl Driver {
             }
         }
         self.machine.handle_timeout(now());
+    }
+
+    /// Detects that the host was suspended, during which only the wall clock keeps running.
+    pub(super) fn note_suspension(&mut self) {
+        let (monotonic, wall) = std::mem::replace(&mut self.clocks, (now(), SystemTime::now()));
+        let passed = self.clocks.1.duration_since(wall).unwrap_or_default();
+        let jump = passed.saturating_sub(self.clocks.0 - monotonic);
+        // A paused clock stands still whenever the test computes.
+        if jump >= MIN_SUSPENSION && !self.shared.context.is_simulated {
+            self.machine.note_suspension(jump);
+        }
     }
 
     fn note_stall(&mut self, late: Duration) {

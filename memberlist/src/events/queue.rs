@@ -54,6 +54,8 @@ pub(super) struct QueueState {
     pub(super) needs_snapshot: bool,
     /// How many events were lost to overflow since the last snapshot.
     pub(super) missed: u64,
+    /// Stands for [`Event::BroadcastsMissed`], which no snapshot can replace.
+    has_missed_broadcasts: bool,
     /// The node has stopped.
     pub(super) closed: bool,
     /// The subscription was dropped.
@@ -81,6 +83,7 @@ impl Queue {
             return Pushed::Abandoned;
         }
         match (notice, self.capacity.others) {
+            (Notice::Event(Event::BroadcastsMissed), _) => state.has_missed_broadcasts = true,
             (Notice::Event(_), _) => state.push_event(notice, self.capacity.events),
             (_, None) => return Pushed::Taken,
             (_, Some(capacity)) => {
@@ -142,6 +145,9 @@ impl QueueState {
         if let Some(members) = self.first.take() {
             return Some(Notice::Event(Event::Snapshot { members, missed: 0 }));
         }
+        if std::mem::take(&mut self.has_missed_broadcasts) {
+            return Some(Notice::Event(Event::BroadcastsMissed));
+        }
         let (since, notice) = self.waiting.pop_front()?;
         if self.waiting.is_empty() {
             self.waiting.shrink_to(KEPT_NOTICES);
@@ -164,7 +170,8 @@ impl QueueState {
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.closed && self.first.is_none() && !self.needs_snapshot && self.waiting.is_empty()
+        let has_more = self.first.is_some() || self.needs_snapshot || self.has_missed_broadcasts;
+        self.closed && !has_more && self.waiting.is_empty()
     }
 }
 

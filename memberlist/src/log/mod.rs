@@ -49,6 +49,7 @@ pub(crate) struct RateLimitedLog {
     disagreements: RateLimit,
     rejected_states: RateLimit,
     stopped_repairs: RateLimit,
+    missed_broadcasts: RateLimit,
     names: RateLimit,
     members: RateLimit,
 }
@@ -160,6 +161,12 @@ impl RateLimitedLog {
                  with the periodic exchanges; send changes with `broadcast`, or lower \
                  `push_pull_interval`"
             );
+        }
+    }
+
+    pub(crate) fn broadcasts_missed(&self) {
+        if let Some(more) = self.missed_broadcasts.allow() {
+            warn!(more, "missed broadcasts for good; check this node's links and its receive loop");
         }
     }
 

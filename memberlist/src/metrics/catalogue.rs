@@ -203,6 +203,8 @@ pub(super) const ROWS: &[Row] = &[
         .help("pulls of user broadcasts that failed"),
     counter("memberlist.broadcasts.state_fetches", |s| s.broadcast_state_fetches)
         .help("application states requested in place of broadcasts that no log had"),
+    counter("memberlist.broadcasts.losses", |s| s.broadcast_losses)
+        .help("times that the application was told that it has missed broadcasts"),
     counter("memberlist.broadcasts.repeated", |s| s.broadcasts_repeated)
         .help("duplicates of user broadcasts; most broadcasts arrive more than once"),
     counter_list("memberlist.messages.delayed", &[], || {

@@ -1,7 +1,7 @@
 //! The promises about broadcasts in the native format.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub(crate) struct Ledger {
     unchecked: RefCell<VecDeque<(usize, Duration)>>,
     /// The accepted broadcasts that a listed process lacks and can still pull.
     incomplete: RefCell<Vec<(usize, Duration)>>,
+    /// When each process was last told that it has missed broadcasts, by its id.
+    told_at: RefCell<BTreeMap<usize, Duration>>,
 }
 
 impl Ledger {
@@ -58,6 +60,10 @@ impl Ledger {
         self.incomplete.borrow_mut().push((number, at));
     }
 
+    pub(crate) fn note_missed(&self, process: &Process, at: Duration) {
+        self.told_at.borrow_mut().insert(process.id, at);
+    }
+
     pub(crate) fn deliver(&self, world: &World, number: usize, receiver: &Process) {
         let Broadcast { from, receivers, .. } = &mut self.broadcasts.borrow_mut()[number];
         if !receivers.contains(&receiver.id) {
@@ -76,13 +82,19 @@ pub(super) fn check_losses(world: &World) {
         return;
     }
 
-    for (number, broadcast) in world.checks.broadcasts.broadcasts.borrow().iter().enumerate() {
+    let ledger = &world.checks.broadcasts;
+    let processes = world.processes();
+    let mut needlessly_told = ledger.told_at.borrow().clone();
+    for (number, broadcast) in ledger.broadcasts.borrow().iter().enumerate() {
         let Broadcast { from, listed, receivers, accepted_at } = broadcast;
+        let lacks = |process: &Process| process.id != from.id && !receivers.contains(&process.id);
         let Some(accepted_at) = *accepted_at else { continue };
-        let lacks = |process: &&Rc<Process>| {
-            process.id != from.id && process.is_running() && !receivers.contains(&process.id)
-        };
-        for missed in listed.iter().filter(lacks) {
+        needlessly_told
+            .retain(|id, _| !lacks(&processes[*id]) || accepted_at < processes[*id].started);
+
+        // A broadcast that only stopped processes have had leaves no trace.
+        let is_known = from.is_running() || receivers.iter().any(|id| processes[*id].is_running());
+        for missed in listed.iter().filter(|it| is_known && it.is_running() && lacks(it)) {
             let detail = format!("broadcast {number} of {from} has never reached {missed}");
             let keeps_up = scenario
                 .flood_before(accepted_at)
@@ -90,7 +102,15 @@ pub(super) fn check_losses(world: &World) {
             if keeps_up {
                 report(world, Promise::FloodArrives, accepted_at, &detail);
             }
+            if ledger.told_at.borrow().get(&missed.id).is_none_or(|at| *at < accepted_at) {
+                report(world, Promise::LossIsReported, accepted_at, &detail);
+            }
         }
+    }
+
+    for (id, at) in needlessly_told.into_iter().filter(|(id, _)| processes[*id].is_running()) {
+        let detail = format!("{} has every broadcast since its start", processes[id]);
+        report(world, Promise::ReportedLossIsReal, at, &detail);
     }
 }
 

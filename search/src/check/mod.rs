@@ -128,6 +128,11 @@ pub(crate) enum Promise {
     /// In the native format, a member that keeps reading misses no broadcast of a flood, even if
     /// all links are narrow.
     FloodArrives,
+    /// In the native format, a member that never gets a broadcast is told that it has missed some,
+    /// if the sender listed it and a running process has had the broadcast.
+    LossIsReported,
+    /// A member that gets every broadcast since its start is never told that it has missed some.
+    ReportedLossIsReal,
     /// Without force or `give_up`, a member that has missed a key step gets the new key. That
     /// includes one that has left, and returns within the grace period of a schedule. With a join
     /// key, it holds for each host and after any command.

@@ -56,6 +56,11 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
                 world.log(format_args!("{process}: loses its name to {}", owner.addr));
                 continue;
             }
+            Event::BroadcastsMissed => {
+                world.log(format_args!("{process}: has missed broadcasts"));
+                world.checks.broadcasts.note_missed(&process, world.now());
+                continue;
+            }
             Event::PrimaryKeyChanged(key) => {
                 world.log(format_args!("{process}: encrypts with key {key}"));
                 continue;

@@ -47,4 +47,6 @@ pub(crate) enum Plant {
     ShortSuspicion,
     /// The applications ignore the states of their peers.
     LostMerge,
+    /// A member that has every broadcast is told that it has missed some.
+    FalseLoss,
 }

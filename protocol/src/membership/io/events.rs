@@ -37,7 +37,7 @@ impl Io {
         }
     }
 
-    pub(super) fn has_room_for_message(&self) -> bool {
+    pub(crate) fn has_room_for_message(&self) -> bool {
         self.events.messages < MAX_WAITING_MESSAGES
     }
 

@@ -110,7 +110,7 @@ impl Membership {
     pub(super) fn stop_acting(&mut self, now: Instant) {
         self.gossip.drop_updates_about_others(&self.local.id, &mut self.io);
         self.sync.abort_delta();
-        self.user.note_leave();
+        self.user.horizon.note_leave();
         self.end_suspicions(now);
         self.crash.stop_watching(&mut self.io);
     }

@@ -17,11 +17,11 @@ use crate::{
 };
 
 /// Has the members `n1` to `n6`, which can all catch up.
-fn node() -> SingleNode {
+pub(super) fn node() -> SingleNode {
     with_members(SingleNode::new(quiet()))
 }
 
-fn with_members(mut one: SingleNode) -> SingleNode {
+pub(super) fn with_members(mut one: SingleNode) -> SingleNode {
     one.add_members(1..=6);
     let extensions = Extensions::own(&[], false, "", RunId::new(1), None).with_catch_up(true);
     for i in 1..=6 {
@@ -31,17 +31,17 @@ fn with_members(mut one: SingleNode) -> SingleNode {
     one
 }
 
-fn broadcast(sequence: u64, kind: BroadcastKind, payload: &[u8]) -> Message<'_> {
+pub(super) fn broadcast(sequence: u64, kind: BroadcastKind, payload: &[u8]) -> Message<'_> {
     let (origin, epoch) = ("n1", 1);
     Message::Broadcast(Broadcast { origin, epoch, sequence, hops: 0, priority: 1, payload, kind })
 }
 
-fn heads_of(sender: &str) -> Vec<u8> {
+pub(super) fn heads_of(sender: &str) -> Vec<u8> {
     let heads = vec![Head { run: run_key("n1", 1), through: 3 }];
     catch_up::encode(&Heads { sender, flags: catch_up::SAMPLE, heads })
 }
 
-fn pull_by(client: &str) -> Vec<u8> {
+pub(super) fn pull_by(client: &str) -> Vec<u8> {
     catch_up::encode(&Pull {
         client,
         flags: catch_up::SAMPLE,
@@ -51,21 +51,21 @@ fn pull_by(client: &str) -> Vec<u8> {
     })
 }
 
-fn response(gap: Option<PulledGap>, entries: Vec<PulledEntry<'_>>) -> Vec<u8> {
+pub(super) fn response(gap: Option<PulledGap>, entries: Vec<PulledEntry<'_>>) -> Vec<u8> {
     let run = PulledRun { origin: "n1", epoch: 1, head: 3, through: 3, gap, entries };
     catch_up::encode(&vec![run])
 }
 
-fn take_requests(one: &mut SingleNode) -> Vec<StreamRequest> {
+pub(super) fn take_requests(one: &mut SingleNode) -> Vec<StreamRequest> {
     std::iter::from_fn(|| one.machine.poll_stream_request()).collect()
 }
 
-fn answer(one: &mut SingleNode, request: &StreamRequest, response: StreamResponse) {
+pub(super) fn answer(one: &mut SingleNode, request: &StreamRequest, response: StreamResponse) {
     one.machine.handle_stream_response(request.id, response, one.now);
     one.drain();
 }
 
-fn fail(one: &mut SingleNode, request: &StreamRequest) {
+pub(super) fn fail(one: &mut SingleNode, request: &StreamRequest) {
     let error = ExchangeError::Timeout { peer: request.to.clone(), timeout: secs(1) };
     answer(one, request, StreamResponse::Failed(error));
 }
@@ -156,9 +156,10 @@ fn pulls_that_bring_nothing_back_off() {
 #[test]
 fn a_further_pull_starts_only_if_the_others_are_stalled() {
     let mut one = node();
-    for (wait, expected) in [(0, 1), (400, 0), (100, 1), (500, 1), (500, 1), (500, 0)] {
+    let steps = [(0, 1), (400, 0), (100, 1), (500, 1), (500, 1), (500, 0)];
+    for (i, (wait, expected)) in (1..).zip(steps) {
         one.advance(ms(wait));
-        one.receive(1, &[Message::Heads(&heads_of("n1"))]);
+        one.receive(i, &[Message::Heads(&heads_of(&name(i)))]);
         let is_pull = |it: &&StreamRequest| matches!(it.kind, StreamRequestKind::CatchUp { .. });
         let pulls = take_requests(&mut one).iter().filter(is_pull).count();
         assert_eq!(pulls, expected, "after {:?}", one.elapsed());
@@ -168,8 +169,8 @@ fn a_further_pull_starts_only_if_the_others_are_stalled() {
 #[test]
 fn a_state_that_never_arrives_is_requested_three_times() {
     let mut one = node();
-    one.receive(1, &[Message::Heads(&heads_of("n1"))]);
     for _ in 0..20 {
+        one.receive(1, &[Message::Heads(&heads_of("n1"))]);
         for request in take_requests(&mut one) {
             if request.kind == StreamRequestKind::FetchUserState {
                 fail(&mut one, &request);
@@ -183,7 +184,7 @@ fn a_state_that_never_arrives_is_requested_three_times() {
 }
 
 #[test]
-fn a_broadcast_that_lost_its_kind_on_the_way_is_logged_from_its_next_copy() {
+fn a_duplicate_is_logged_if_the_log_lacks_it() {
     let mut one = node();
     one.receive(2, &[broadcast(1, BroadcastKind::Unlogged, b"x")]);
     one.receive(1, &[broadcast(1, BroadcastKind::Unique, b"x")]);
@@ -231,7 +232,6 @@ fn a_response_has_about_one_mebibyte_whatever_the_pull_allows() {
 fn a_value_from_an_earlier_run_does_not_follow_its_replacement() {
     let mut one = node();
     let kind = BroadcastKind::Named([1; 5]);
-    one.advance(secs(10));
     one.receive(1, &[broadcast(1, kind, b"new")]);
     assert_eq!(one.event_names(), ["user message"]);
 
@@ -269,14 +269,15 @@ fn a_pull_waits_for_room_in_the_inbox() {
 }
 
 #[test]
-fn one_packet_gets_few_confirmations() {
+fn confirmations_count_against_the_replies_to_one_packet() {
     let mut one = node();
     let heads = vec![Head { run: run_key("n1", 1), through: 0 }];
     let body = catch_up::encode(&Heads { sender: "n1", flags: catch_up::CONFIRM, heads });
     one.sent.clear();
     one.receive(1, &[Message::Heads(&body); 50]);
     let replies = one.sent.iter().filter(|sent| sent.kinds().contains(&MessageKind::Heads)).count();
-    assert!((1..10).contains(&replies), "{replies}");
+    assert_eq!(replies as u64 + one.drops(DropReason::TooManyAnswers), 50);
+    assert!((1..50).contains(&replies), "{replies}");
 }
 
 #[test]

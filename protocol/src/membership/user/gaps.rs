@@ -1,112 +1,152 @@
 //! Closes *gaps*: broadcasts that this node lacks, and that a peer's log can't supply.
 //!
-//! The peer's application state covers them, since they have expired, or are older than our join or
-//! the peer's. Before we fetch it, we ask a second member, whose log may reach further. The first
-//! time, that's the seed, which alone can tell what its state had.
+//! We first ask one other member. That's the origin if it may still have them, since it keeps its
+//! own broadcasts longest. For those from before our join it's the seed, which alone can tell what
+//! its state had. Otherwise it's any member, whose log may reach further.
+//!
+//! If that member lacks them too, or is silent for `stream_timeout`, we fetch an application state,
+//! which stands in for them. If they were sent after our join, we then tell the application.
 
-use std::time::Instant;
+use std::mem::replace;
+use std::time::{Duration, Instant};
 
-use super::log::Gap;
+use super::heads::is_running;
+use super::log::{Gap, MAX_AGE, ago};
+use super::pulls::Want;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::table::members::Record;
-use crate::membership::{Membership, Shown, StreamRequestKind, StreamResponse};
+use crate::membership::timer::Timer;
+use crate::membership::{Event, Membership, Shown, StreamRequestKind, StreamResponse};
 use crate::node::Peer;
-use crate::wire::catch_up::{Head, PulledRun, RunKey};
+use crate::wire::catch_up::Head;
 
+/// How long we collect losses before we report them in one event.
+const REPORT_DELAY: Duration = Duration::from_millis(500);
 /// After this many failures in a row, we leave a gap to the periodic exchanges. The peer's state
 /// may be too large to ever arrive.
 const MAX_FETCH_FAILURES: u32 = 3;
 
-/// The fetch of an application state. Only one runs at a time.
-#[derive(Debug, Default)]
-pub(super) enum Fetch {
-    #[default]
-    Idle,
-    /// We have asked a second member, and fetch a state if the next response has a gap too.
-    AskedOther,
-    /// The state will stand for the gaps with these ends.
-    Running(Vec<Head>),
-}
-
-#[derive(Debug, Default)]
+/// The gaps that `peer`'s application state can close.
+#[derive(Debug)]
 pub(super) struct Gaps {
-    fetch: Fetch,
-    failures: u32,
+    peer: Peer,
+    pub(super) ends: Vec<Head>,
+    /// Whether any has a broadcast from after our join.
+    is_owed: bool,
 }
 
-impl Gaps {
-    pub(super) fn is_fetching(&self) -> bool {
-        matches!(self.fetch, Fetch::Running(_))
-    }
-
-    /// Notes that a response had news and no gap, so that the next gap is a new one.
-    pub(super) fn note_none(&mut self) {
-        if !self.is_fetching() {
-            self.fetch = Fetch::Idle;
-        }
-    }
+/// The fetch of an application state. Only one runs at a time.
+#[derive(Debug)]
+pub(super) enum Fetch {
+    Idle { failures: u32 },
+    Running { gaps: Gaps, failures: u32 },
 }
 
 impl Membership {
-    /// Advances a run as far as a response allows. Returns the end of a gap that needs a state.
-    pub(super) fn advance_run(
-        &mut self,
-        peer: &Peer,
-        run: RunKey,
-        part: &PulledRun<'_>,
-        now: Instant,
-    ) -> Option<Head> {
-        let gap = part.gap.as_ref().filter(|gap| gap.last > self.user.log.through(run));
-        if let Some(gap) = gap.filter(|gap| !self.user.horizon.covers(peer, gap.age, now)) {
-            return Some(Head { run, through: gap.last });
+    /// Takes the next step for the gaps in the response to `want`, each with its end and its age.
+    pub(super) fn close_gaps(&mut self, want: &Want, gaps: &[(Head, Duration)], now: Instant) {
+        let peer = &want.peer;
+        let known = [peer.name.clone(), Some(self.local.id().clone())];
+        let is_third = |it: &Record| it.catches_up() && !known.contains(&Some(it.id.clone()));
+        let mut rest = Gaps { peer: peer.clone(), ends: Vec::new(), is_owed: false };
+        for &(end, age) in gaps {
+            let run = self.user.log.runs.get(&end.run).filter(|run| is_running(&self.members, run));
+            // A peer only tells since when it has had a gap, which may be a little after our join
+            // for broadcasts from before it. Allow for that if the origin can't give its own age.
+            let doubt = Some(self.config.stream_timeout).filter(|_| run.is_none() && age < MAX_AGE);
+            let is_owed = age + doubt.unwrap_or_default() < self.user.horizon.age(now);
+            let origin = run.and_then(|run| self.members.get(&run.origin));
+            if let Some(origin) = origin.filter(|it| is_third(it) && is_owed && age < MAX_AGE) {
+                let gaps = Gaps { peer: peer.clone(), ends: vec![end], is_owed };
+                self.ask_about(Peer::of(&origin.node), gaps);
+            } else {
+                rest.ends.push(end);
+                rest.is_owed |= is_owed;
+            }
         }
-        let gap = gap.map(|gap| Gap { last: gap.last, since: super::ago(gap.age, now) });
-        self.user.log.adopt(Head { run, through: part.through }, gap);
-        None
-    }
-
-    /// Fetches a peer's state, or first asks a second member whether we need it.
-    pub(super) fn close_gaps(&mut self, peer: &Peer, gaps: Vec<Head>, now: Instant) {
-        if matches!(self.user.gaps.fetch, Fetch::Idle)
-            && let Some(other) = self.second_member(peer, now)
-        {
-            self.user.gaps.fetch = Fetch::AskedOther;
-            return self.want_broadcasts(other, gaps, true);
+        if rest.ends.is_empty() || self.user.is_fetching() {
+            return;
         }
 
-        debug!(self, peer = %Shown(peer), not_in_logs = ?self.user.behind(&gaps), "fetching state");
-        self.user.gaps.fetch = Fetch::Running(gaps);
-        self.user.pulls.stalls_at = Some(now + self.config.probe_timeout);
-        self.stats.broadcast_state_fetches += 1;
-        self.start_exchange(peer.clone(), StreamRequestKind::FetchUserState, Purpose::Cover);
-    }
-
-    fn second_member(&mut self, first: &Peer, now: Instant) -> Option<Peer> {
-        let seed = self.user.horizon.take_seed();
-        let is_other = |it: &Record| it.catches_up() && first.name.as_ref() != Some(&it.id);
+        let seed = self.user.horizon.seed.clone().filter(|_| !rest.is_owed);
+        // If `peer` is already the other member, ask nobody else.
+        let is_other = |it: &Record| want.gaps.is_none() && is_third(it);
         let is_seed = |it: &Record| is_other(it) && seed.as_ref() == Some(&it.id);
         let seed = self.select(now).any_alive(1, is_seed).pop();
-        let position = seed.or_else(|| self.select(now).any_alive(1, is_other).pop())?;
-        Some(self.peer_at(position))
+        match seed.or_else(|| self.select(now).any_alive(1, is_other).pop()) {
+            Some(at) => self.ask_about(self.peer_at(at), rest),
+            None => self.fetch_state(rest, now),
+        }
+    }
+
+    /// Does nothing while another fetch runs, because further pulls bring up these gaps again.
+    pub(super) fn fetch_state(&mut self, mut gaps: Gaps, now: Instant) {
+        gaps.ends.retain(|end| self.user.lacks(end));
+        if let (Fetch::Idle { failures }, false) = (&self.user.fetch, gaps.ends.is_empty()) {
+            let (peer, ends) = (gaps.peer.clone(), &gaps.ends);
+            debug!(self, peer = %Shown(&peer), gaps = ?self.user.behind(ends), "fetching state");
+            self.user.fetch = Fetch::Running { gaps, failures: *failures };
+            self.user.pulls.stalls_at = Some(now + self.config.probe_timeout);
+            self.stats.broadcast_state_fetches += 1;
+            self.start_exchange(peer, StreamRequestKind::FetchUserState, Purpose::Cover);
+        }
     }
 
     pub(crate) fn fetch_answered(&mut self, response: StreamResponse, now: Instant) {
-        let Fetch::Running(gaps) = std::mem::take(&mut self.user.gaps.fetch) else { return };
+        let fetch = replace(&mut self.user.fetch, Fetch::Idle { failures: 0 });
+        let Fetch::Running { gaps, failures } = fetch else { return };
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);
-            self.user.gaps.failures += 1;
-            if self.user.gaps.failures < MAX_FETCH_FAILURES {
+            if failures + 1 < MAX_FETCH_FAILURES {
+                self.user.fetch = Fetch::Idle { failures: failures + 1 };
                 return self.continue_catch_up(now);
             }
         }
 
-        self.user.gaps.failures = 0;
-        for &end in &gaps {
-            self.user.log.adopt(end, Some(Gap { last: end.through, since: now }));
+        if gaps.is_owed && gaps.ends.iter().any(|end| self.user.lacks(end)) {
+            self.note_missed("no log has them", now);
         }
-        self.announce_heads(&gaps, now);
+        let joined_at = ago(self.user.horizon.age(now), now);
+        for &end in &gaps.ends {
+            // A gap from before our join keeps its age, or other joiners would report it as missed.
+            let run = self.user.log.runs.get(&end.run).filter(|_| !gaps.is_owed);
+            let since = run.map_or(now, |run| run.news_at.min(joined_at));
+            self.user.log.adopt(end, Some(Gap { last: end.through, since }));
+        }
+        self.announce_heads(&gaps.ends, now);
         // The pulls that found the same gap meanwhile were no failures.
-        self.user.pulls.end_backoff();
+        (self.user.pulls.failures, self.user.pulls.retry_at) = (0, None);
         self.continue_catch_up(now);
+    }
+
+    /// Reports whether the application's queue has dropped any of the messages that
+    /// [`poll_event`](Self::poll_event) returned since the last call.
+    #[doc(hidden)]
+    pub fn note_deliveries(&mut self, has_dropped: bool, now: Instant) {
+        if replace(&mut self.user.has_delivered, false) && has_dropped {
+            self.note_missed("the inbox is full", now);
+        }
+    }
+
+    pub(super) fn note_missed(&mut self, reason: &str, now: Instant) {
+        if !replace(&mut self.user.has_missed, true) {
+            debug!(self, reason, "missed broadcasts");
+            self.timers.arm(now + REPORT_DELAY, Timer::BroadcastsMissed);
+        }
+    }
+
+    pub(crate) fn report_missed(&mut self) {
+        self.user.has_missed = false;
+        self.stats.broadcast_losses += 1;
+        self.io.push_event(Event::BroadcastsMissed);
+    }
+
+    /// Reports that the host was suspended for this long, while the clock stood still. Otherwise,
+    /// this node would hand out old broadcasts as new, and mistake missed ones for older than its
+    /// join.
+    #[doc(hidden)]
+    pub fn note_suspension(&mut self, length: Duration) {
+        self.user.log.age(length);
+        self.user.horizon.joined_at = self.user.horizon.joined_at.map(|at| ago(length, at));
     }
 }

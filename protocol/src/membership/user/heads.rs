@@ -3,13 +3,16 @@
 //! Pings and acks carry the newest *heads*: the number through which the sender has every broadcast
 //! of a run. Unlike digests, heads still compare while broadcasts keep coming. A member that was
 //! unreachable gets them at once, and a node that has pulled broadcasts announces its new ones.
+//!
+//! A member can miss all of these, so now and then a ping or ack also carries a few old heads, in
+//! turns.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::UserBroadcasts;
-use super::log::{MAX_AGE, Run, run_key};
+use super::log::{ENDED_AGE, MAX_AGE, Run, run_key};
 use super::pulls::MAX_WANTS;
 use super::rounds::MAX_DELAY;
 use crate::membership::Membership;
@@ -29,6 +32,8 @@ const SHOWN_FOR: Duration = Duration::from_secs(25);
 /// its last broadcasts had not yet settled when it ended.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(10);
 const MAX_HEADS: usize = 48;
+/// One in this many pings and acks carries old heads. It's odd, so that both kinds get their turn.
+const OLD_HEADS_EVERY: usize = 13;
 /// Limits the packets of one announcement.
 const MAX_PACKETS: usize = 32;
 /// The size of a head whose number is below 2^32.
@@ -42,6 +47,8 @@ const FREQUENT_WITHIN: Duration = Duration::from_secs(60);
 pub(super) struct Announcements {
     /// How many heads our last ping or ack had room for.
     heads_per_ping: usize,
+    /// Counts our pings and acks.
+    pings: usize,
     /// The peers that wait for our reply until we have their head, newest first.
     owed_confirmations: Vec<(Peer, Head)>,
     /// When we last announced heads because they didn't all fit in pings.
@@ -56,6 +63,11 @@ pub(super) struct Announcements {
 pub(super) fn is_running(members: &Members, run: &Run) -> bool {
     let listed = members.get_live(&run.origin);
     listed.is_some_and(|record| record.node.run_id() == Some(RunId::new(run.epoch)))
+}
+
+/// Returns whether we still show a run's head, and serve pulls of it.
+pub(super) fn is_served(members: &Members, run: &Run, now: Instant) -> bool {
+    now < run.news_at + ENDED_AGE || is_running(members, run)
 }
 
 impl Membership {
@@ -73,9 +85,8 @@ impl Membership {
 
     /// Returns whether catch-up replaces the repair of the application's state after an outage.
     pub(crate) fn relies_on_catch_up(&self, now: Instant) -> bool {
-        let is_recent = |at: Option<Instant>, age| at.is_some_and(|at| now < at + age);
-        is_recent(self.user.log.arrival_of_last(FREQUENT_COUNT), FREQUENT_WITHIN)
-            && !is_recent(self.user.unlogged_at, MAX_AGE)
+        self.user.log.has_recent(FREQUENT_COUNT, FREQUENT_WITHIN, now)
+            && self.user.unlogged_at.is_none_or(|at| at + MAX_AGE <= now)
             && self.all_catch_up()
     }
 
@@ -146,7 +157,9 @@ impl Membership {
         self.settle_log(now);
         let room = MAX_HEADS.min(writer.remaining() / 2 / HEAD_BYTES);
         self.user.announcements.heads_per_ping = room;
-        let heads = Vec::from_iter(self.user.log.recent_heads(SHOWN_FOR, now).take(room));
+        self.user.announcements.pings = self.user.announcements.pings.wrapping_add(1);
+        let recent = self.user.log.recent_heads(SHOWN_FOR, now);
+        let heads: Vec<_> = self.old_heads(now).into_iter().chain(recent).take(room).collect();
         if heads.is_empty() || !self.catches_up(to) {
             return;
         }
@@ -155,11 +168,30 @@ impl Membership {
         }
     }
 
+    /// Returns the old heads whose turn it is: two whose broadcasts a member could still pull, and
+    /// two of any age.
+    fn old_heads(&self, now: Instant) -> Vec<Head> {
+        // Each node starts at another place, so that together they show all heads sooner.
+        let count = self.user.announcements.pings.wrapping_add(self.user.epoch as usize);
+        let mut heads = Vec::new();
+        for age in [MAX_AGE, Duration::MAX].into_iter().filter(|_| count % OLD_HEADS_EVERY == 0) {
+            let all: Vec<_> = self.served_heads(age, now).collect();
+            let first = 2 * (count / OLD_HEADS_EVERY) % all.len().max(1);
+            heads.extend(all.iter().cycle().skip(first).take(all.len().min(2)));
+        }
+        heads
+    }
+
+    fn served_heads(&self, age: Duration, now: Instant) -> impl Iterator<Item = Head> {
+        let heads = self.user.log.recent_heads(age, now);
+        heads.filter(move |head| is_served(&self.members, &self.user.log.runs[&head.run], now))
+    }
+
     /// Shows all heads to a member that was unreachable, since it may have missed older news too.
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
         self.user.announcements.returned_at = Some(now);
         self.settle_log(now);
-        let heads = Vec::from_iter(self.user.log.recent_heads(MAX_AGE, now).take(MAX_HEADS));
+        let heads: Vec<_> = self.served_heads(Duration::MAX, now).take(MAX_HEADS).collect();
         let to = self.members.get(name).map(|record| Peer::of(&record.node));
         self.send_heads(to, &heads, SAMPLE);
     }

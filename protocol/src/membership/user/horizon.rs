@@ -2,21 +2,18 @@
 //!
 //! A joiner gets no broadcast from before its join. Its seed's application state stands for those.
 
-use std::mem::replace;
 use std::time::{Duration, Instant};
 
-use super::UserBroadcasts;
 use super::log::MAX_AGE;
 use crate::node::{NodeId, Peer};
 
 #[derive(Debug, Default)]
-pub(super) struct Horizon {
+pub(crate) struct Horizon {
     /// When we started, or when our join began.
-    joined_at: Option<Instant>,
+    pub(super) joined_at: Option<Instant>,
     has_joined: bool,
     /// The member whose application state we got at our join.
-    seed: Option<NodeId>,
-    has_asked_seed: bool,
+    pub(super) seed: Option<NodeId>,
 }
 
 impl Horizon {
@@ -32,29 +29,21 @@ impl Horizon {
         age >= self.age(now) + margin
     }
 
-    /// Returns the seed, but only once after each join.
-    pub(super) fn take_seed(&mut self) -> Option<NodeId> {
-        if replace(&mut self.has_asked_seed, true) { None } else { self.seed.clone() }
-    }
-}
-
-impl UserBroadcasts {
     pub(crate) fn note_join_attempt(&mut self, now: Instant) {
-        if !self.horizon.has_joined {
-            self.horizon.joined_at = Some(now);
+        if !self.has_joined {
+            self.joined_at = Some(now);
         }
     }
 
     /// Notes an exchange of states with another node. Only the first one since our start or our
     /// leave is our join.
     pub(crate) fn note_merge(&mut self, with: Option<&NodeId>) {
-        if !replace(&mut self.horizon.has_joined, true) {
-            self.horizon.seed = with.cloned();
-            self.horizon.has_asked_seed = false;
+        if !std::mem::replace(&mut self.has_joined, true) {
+            self.seed = with.cloned();
         }
     }
 
     pub(crate) fn note_leave(&mut self) {
-        self.horizon.has_joined = false;
+        self.has_joined = false;
     }
 }

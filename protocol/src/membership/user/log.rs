@@ -2,6 +2,9 @@
 //!
 //! Invariant: for every number up to a run's `through`, the application has had the broadcast, its
 //! replacement, or the state of a node for which this held. Only `seen` decides on duplicates.
+//!
+//! This node's own broadcasts have their own [`Shelf`], so that members can get a broadcast from its
+//! origin however much the others send.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -16,6 +19,12 @@ use crate::wire::Dialect;
 use crate::wire::catch_up::{Head, MAX_ITEMS, RunKey};
 
 pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
+/// How long we show the head of a run that has ended, so that members can find their gaps in it.
+pub(super) const ENDED_AGE: Duration = Duration::from_secs(3600);
+/// The shelves for the other members' broadcasts, and for our own.
+pub(super) const OTHERS: usize = 0;
+const OWN: usize = 1;
+/// The limit of each shelf.
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that an entry takes in addition to its payload.
 const ENTRY_BYTES: usize = 192;
@@ -25,6 +34,11 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// All nodes must compute the same value.
 pub(crate) fn run_key(origin: &str, epoch: u32) -> RunKey {
     SipHasher13::new_with_keys(epoch.into(), 0).hash(origin.as_bytes()).to_le_bytes()
+}
+
+/// Returns the time `age` before `now`, or `now` if the platform can't represent it.
+pub(super) fn ago(age: Duration, now: Instant) -> Instant {
+    now.checked_sub(age).unwrap_or(now)
 }
 
 pub(super) fn name_hash(name: &str) -> NameHash {
@@ -38,8 +52,15 @@ pub(super) struct Entry {
     pub(super) sent_at: Instant,
     pub(super) arrived_at: Instant,
     pub(super) kind: BroadcastKind,
-    /// `None` once it's replaced.
+    shelf: usize,
+    /// `None` once it's replaced, or has made room for newer ones.
     pub(super) payload: Option<Box<[u8]>>,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.payload.as_ref().map_or(0, |payload| payload.len())
+    }
 }
 
 /// Broadcasts that a log can't supply, so that the application's state must stand in for them.
@@ -67,6 +88,8 @@ pub(super) struct Run {
     pub(super) gap: Option<Gap>,
     /// When the head last had news.
     pub(super) news_at: Instant,
+    /// When we last saw that its process was a member.
+    seen_at: Instant,
 }
 
 impl Run {
@@ -76,19 +99,25 @@ impl Run {
     }
 }
 
+/// Entries that share a byte limit.
+#[derive(Debug, Default)]
+struct Shelf {
+    /// In the order of their arrival.
+    order: VecDeque<(RunKey, u64)>,
+    /// How many entries at the front of `order` have settled.
+    settled: usize,
+    bytes: usize,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub(super) runs: BTreeMap<RunKey, Run>,
     /// The runs by their `news_at`.
     news: BTreeSet<(Instant, RunKey)>,
     entries: BTreeMap<(RunKey, u64), Entry>,
-    /// The entries in the order of their arrival.
-    order: VecDeque<(RunKey, u64)>,
-    /// How many entries at the front of `order` have settled.
-    settled: usize,
+    shelves: [Shelf; 2],
     /// The current entry for each name of each origin.
     named: HashMap<(NodeId, NameHash), (RunKey, u64)>,
-    bytes: usize,
     swept_at: Option<Instant>,
 }
 
@@ -103,7 +132,7 @@ impl Log {
 
     /// Returns the heads that have had news within `age`, newest first.
     pub(super) fn recent_heads(&self, age: Duration, now: Instant) -> impl Iterator<Item = Head> {
-        let recent = self.news.iter().rev().take_while(move |(at, _)| now < *at + age);
+        let recent = self.news.iter().rev().take_while(move |(at, _)| now - *at < age);
         recent.map(|(_, run)| self.head(*run)).filter(|head| head.through > 0)
     }
 
@@ -116,10 +145,10 @@ impl Log {
         entries.map(|((_, sequence), entry)| (*sequence, entry))
     }
 
-    /// Returns when the `count`th newest entry arrived.
-    pub(super) fn arrival_of_last(&self, count: usize) -> Option<Instant> {
-        let at = self.order.len().checked_sub(count)?;
-        Some(self.entries.get(self.order.get(at)?)?.arrived_at)
+    /// Returns whether at least `count` entries have arrived within `age`.
+    pub(super) fn has_recent(&self, count: usize, age: Duration, now: Instant) -> bool {
+        let newest = self.shelves.iter().flat_map(|shelf| shelf.order.iter().rev().take(count));
+        newest.filter(|id| now < self.entries[*id].arrived_at + age).count() >= count
     }
 
     /// Adds a run if it's new, and returns its key. Returns `None` if there are too many.
@@ -130,9 +159,9 @@ impl Log {
             if self.runs.len() >= MAX_ITEMS {
                 return None;
             }
-            let origin = origin.clone();
-            self.runs
-                .insert(key, Run { origin, epoch, through: 0, settled: 0, gap: None, news_at });
+            let (origin, seen_at) = (origin.clone(), news_at);
+            let run = Run { origin, epoch, through: 0, settled: 0, gap: None, news_at, seen_at };
+            self.runs.insert(key, run);
             self.news.insert((news_at, key));
         }
         Some(key)
@@ -141,7 +170,7 @@ impl Log {
     /// Adds a broadcast unless we have had it. Returns `false` if we have its replacement.
     pub(super) fn insert(
         &mut self,
-        origin: &NodeId,
+        (origin, shelf): (&NodeId, usize),
         &Broadcast { epoch, sequence, kind, payload, .. }: &Broadcast<'_>,
         sent_at: Instant,
         now: Instant,
@@ -162,16 +191,18 @@ impl Log {
 
         if is_current && let Some(name) = name {
             self.named.insert(name, id);
-            let replaced = rival.and_then(|rival| self.entries.get_mut(&rival)?.payload.take());
-            self.bytes -= replaced.map_or(0, |payload| payload.len());
+            if let Some(rival) = rival.and_then(|rival| self.entries.get_mut(&rival)) {
+                self.shelves[rival.shelf].bytes -= rival.payload.take().map_or(0, |it| it.len());
+            }
         }
-        let payload: Option<Box<[u8]>> = is_current.then(|| payload.into());
-        self.bytes += ENTRY_BYTES + payload.as_ref().map_or(0, |payload| payload.len());
-        self.entries.insert(id, Entry { sent_at, arrived_at: now, kind, payload });
-        self.order.push_back(id);
+        let payload = is_current.then(|| payload.into());
+        let entry = Entry { sent_at, arrived_at: now, kind, shelf, payload };
+        self.shelves[shelf].bytes += entry.bytes();
+        self.shelves[shelf].order.push_back(id);
+        self.entries.insert(id, entry);
 
         self.advance(run, 0);
-        self.trim(now);
+        self.trim(shelf, now);
         is_current
     }
 
@@ -187,7 +218,7 @@ impl Log {
         Dialect::Native.decode(queued.any(), |message| {
             if let Ok(Message::Broadcast(broadcast)) = message {
                 let broadcast = Broadcast { epoch, sequence, kind, ..broadcast };
-                self.insert(own, &broadcast, now, now);
+                self.insert((own, OWN), &broadcast, now, now);
                 Dialect::Native.encode(&Message::Broadcast(broadcast), &mut bytes);
             }
         });
@@ -227,47 +258,68 @@ impl Log {
 
     /// Settles the entries that we have had for `delay`.
     pub(super) fn settle_older(&mut self, delay: Duration, now: Instant) {
-        while let Some(&id) = self.order.get(self.settled) {
-            let at = self.entries[&id].arrived_at + delay;
-            if now < at {
-                return;
+        for shelf in [OTHERS, OWN] {
+            while let Some(&id) = self.shelves[shelf].order.get(self.shelves[shelf].settled)
+                && self.entries[&id].arrived_at + delay <= now
+            {
+                self.settle(id, self.entries[&id].arrived_at + delay);
+                self.shelves[shelf].settled += 1;
             }
-            self.settle(id, at);
-            self.settled += 1;
         }
     }
 
-    /// Drops the oldest entries while they exceed a limit.
-    fn trim(&mut self, now: Instant) {
-        while let Some(&id) = self.order.front() {
-            if self.bytes <= MAX_BYTES && now < self.entries[&id].arrived_at + MAX_AGE {
+    /// Drops a shelf's oldest entries while they exceed a limit.
+    fn trim(&mut self, at: usize, now: Instant) {
+        while let Some(&id) = self.shelves[at].order.front() {
+            let shelf = &mut self.shelves[at];
+            let Some(entry) = self.entries.get_mut(&id) else { return };
+            let Some(run) = self.runs.get_mut(&id.0) else { return };
+            let arrived_at = entry.arrived_at;
+            if shelf.bytes <= MAX_BYTES && now < arrived_at + MAX_AGE {
                 return;
             }
-            self.order.pop_front();
-            self.settle(id, self.entries[&id].arrived_at);
-            self.settled = self.settled.saturating_sub(1);
-            self.remove(id);
+            shelf.order.pop_front();
+            shelf.settled = shelf.settled.saturating_sub(1);
+            shelf.bytes -= entry.bytes();
+
+            // A replaced entry leaves no gap, because its replacement stands in for it.
+            let has_payload = entry.payload.take().is_some();
+            if has_payload {
+                run.gap = Some(Gap { last: id.1, since: arrived_at }.and(run.gap));
+                if let BroadcastKind::Named(name) = entry.kind {
+                    self.named.remove(&(run.origin.clone(), name));
+                }
+            }
+            if has_payload && id.1 > run.through && now < arrived_at + MAX_AGE {
+                // Remember the number a while longer, or it would become a gap once the missing
+                // one before it arrives.
+                shelf.bytes += ENTRY_BYTES;
+                shelf.order.push_back(id);
+            } else {
+                self.entries.remove(&id);
+            }
+            self.settle(id, arrived_at);
         }
     }
 
-    fn remove(&mut self, id: (RunKey, u64)) {
-        let Some(entry) = self.entries.remove(&id) else { return };
-        self.bytes -= ENTRY_BYTES;
-        // A replaced entry leaves no gap, because its replacement stands in for it.
-        let (Some(payload), Some(run)) = (entry.payload, self.runs.get_mut(&id.0)) else { return };
-        self.bytes -= payload.len();
-        run.gap = Some(Gap { last: id.1, since: entry.arrived_at }.and(run.gap));
-        if let BroadcastKind::Named(name) = entry.kind {
-            self.named.remove(&(run.origin.clone(), name));
+    /// Makes everything older by a time that our clock hasn't counted.
+    pub(super) fn age(&mut self, by: Duration) {
+        for entry in self.entries.values_mut() {
+            (entry.sent_at, entry.arrived_at) = (ago(by, entry.sent_at), ago(by, entry.arrived_at));
         }
+        for run in self.runs.values_mut() {
+            run.news_at = ago(by, run.news_at);
+            run.gap = run.gap.map(|gap| Gap { since: ago(by, gap.since), ..gap });
+        }
+        self.news = self.runs.iter().map(|(key, run)| (run.news_at, *key)).collect();
     }
 
     pub(super) fn check_invariants(&self) -> usize {
-        let payloads = self.entries.values().filter_map(|entry| entry.payload.as_deref());
-        let bytes = ENTRY_BYTES * self.entries.len() + payloads.map(<[u8]>::len).sum::<usize>();
-        assert!(self.bytes == bytes && bytes <= MAX_BYTES);
-        assert!(self.order.len() == self.entries.len() && self.settled <= self.order.len());
-        assert!(self.order.iter().all(|id| self.entries.contains_key(id)));
+        for Shelf { order, settled, bytes } in &self.shelves {
+            assert_eq!(*bytes, order.iter().map(|id| self.entries[id].bytes()).sum::<usize>());
+            assert!(*bytes <= MAX_BYTES && *settled <= order.len());
+        }
+        assert_eq!(self.entries.len(), self.shelves.iter().map(|it| it.order.len()).sum::<usize>());
 
         assert_eq!(self.news.len(), self.runs.len());
         for (&key, run) in &self.runs {
@@ -287,7 +339,8 @@ impl Log {
     /// We keep such a run for twice as long as we serve it. Otherwise a member that drops it a
     /// little later would report it as missed.
     pub(super) fn expire(&mut self, is_running: impl Fn(&Run) -> bool, now: Instant) {
-        self.trim(now);
+        self.trim(OTHERS, now);
+        self.trim(OWN, now);
         if self.swept_at.is_some_and(|at| now < at + SWEEP_INTERVAL) {
             return;
         }
@@ -295,10 +348,12 @@ impl Log {
 
         let has_entries = |key| self.entries.range((key, 0)..=(key, u64::MAX)).next().is_some();
         self.runs.retain(|key, run| {
-            now < run.news_at + 2 * MAX_AGE || is_running(run) || has_entries(*key)
+            // Count from the end of the process, since it may only be cut off.
+            run.seen_at = if is_running(run) { now } else { run.seen_at };
+            now < run.news_at.max(run.seen_at) + 2 * ENDED_AGE || has_entries(*key)
         });
         self.news.retain(|(_, run)| self.runs.contains_key(run));
-        self.order.shrink_to(2 * self.order.len());
+        self.shelves.iter_mut().for_each(|shelf| shelf.order.shrink_to(2 * shelf.order.len()));
         self.named.shrink_to(2 * self.named.len());
     }
 }

@@ -27,44 +27,30 @@ const FREE_BYTES: f64 = (128 << 10) as f64;
 pub(super) struct Pace {
     /// The used allowances of all broadcasts, and of the `High` ones.
     used: [Budget; 2],
-    /// The head of the running check, or else of the last one.
+    /// The head of the last check.
     through: u64,
-    asked_at: Option<Instant>,
-    check: Option<Check>,
-}
-
-#[derive(Debug)]
-struct Check {
-    since: Instant,
-    /// Whether each member that we have asked has confirmed.
+    began: Option<Instant>,
+    /// Whether each member that the last check has asked has confirmed.
     asked: BTreeMap<NodeId, bool>,
-}
-
-impl Check {
-    fn is_confirmed(&self) -> bool {
-        2 * self.asked.values().filter(|has_confirmed| **has_confirmed).count() >= self.asked.len()
-    }
+    asked_at: Option<Instant>,
 }
 
 impl Pace {
+    fn is_checking(&self) -> bool {
+        2 * self.asked.values().filter(|has_confirmed| **has_confirmed).count() < self.asked.len()
+    }
+
     /// Notes a member's head for our own run.
     pub(super) fn note_head(&mut self, member: &str, through: u64) {
-        if let Some(has_confirmed) = self.check.as_mut().and_then(|it| it.asked.get_mut(member)) {
+        if let Some(has_confirmed) = self.asked.get_mut(member) {
             *has_confirmed |= through >= self.through;
         }
-        self.check.take_if(|check| check.is_confirmed());
     }
 
     /// Charges a broadcast to its allowances, unless they are used up. Otherwise, a sender would
     /// still owe for a burst long after its receivers have it.
-    pub(super) fn charge(
-        &mut self,
-        len: usize,
-        priority: Priority,
-        period: Duration,
-        now: Instant,
-    ) {
-        for used in &mut self.used[..=usize::from(priority == Priority::High)] {
+    pub(super) fn charge(&mut self, len: usize, class: Priority, period: Duration, now: Instant) {
+        for used in &mut self.used[..=usize::from(class == Priority::High)] {
             if used.available_at(period, now) <= now {
                 used.spend(period.mul_f64(len as f64 / FREE_BYTES), now);
             }
@@ -76,43 +62,37 @@ impl Membership {
     /// Returns whether a broadcast must wait because most of the members that we asked are behind.
     #[doc(hidden)]
     pub fn awaits_receivers(&self, priority: Priority, now: Instant) -> bool {
-        let Pace { used, check, .. } = &self.user.pace;
-        let used = &used[usize::from(priority == Priority::High)];
-        check.as_ref().is_some_and(|check| check.since + self.config.probe_timeout <= now)
-            && used.available_at(self.config.stream_timeout, now) > now
+        let pace = &self.user.pace;
+        let used = &pace.used[usize::from(priority == Priority::High)];
+        let is_late = pace.began.is_some_and(|began| began + self.config.probe_timeout <= now);
+        used.available_at(self.config.stream_timeout, now) > now && is_late && pace.is_checking()
     }
 
     /// Starts a check if we are a heavy sender, or asks more members about a late one.
     pub(super) fn check_pace(&mut self, now: Instant) {
-        let pace = &mut self.user.pace;
-        if pace.used[0].available_at(self.config.stream_timeout / 2, now) <= now {
-            pace.check = None;
-            return;
+        let Self { config, user, .. } = self;
+        if user.pace.used[0].available_at(config.stream_timeout / 2, now) <= now {
+            return user.pace.asked.clear();
         }
-        let is_running = pace.check.is_some();
-        let pause =
-            if is_running { self.config.probe_timeout } else { self.config.gossip_interval };
-        if pace.asked_at.is_some_and(|at| now < at + pause) {
+        let is_checking = user.pace.is_checking();
+        let pause = if is_checking { config.probe_timeout } else { config.gossip_interval };
+        if user.pace.asked_at.is_some_and(|at| now < at + pause) {
             return;
         }
 
         self.settle_log(now);
         let head = self.user.log.head(self.own_run());
-        let through = if is_running { self.user.pace.through } else { head.through };
-        if !is_running && through <= self.user.pace.through {
-            return;
-        }
         let mut to = self.round_receivers(false, now);
         to.retain(|peer| self.catches_up(peer));
-
         let pace = &mut self.user.pace;
-        (pace.through, pace.asked_at) = (through, Some(now));
-        let check = pace.check.get_or_insert(Check { since: now, asked: BTreeMap::new() });
-        check.asked.retain(|member, _| self.members.is_live(member));
-        for member in to.iter().filter_map(|peer| peer.name.clone()) {
-            check.asked.entry(member).or_default();
+        if !is_checking {
+            (pace.through, pace.began, pace.asked) = (head.through, Some(now), BTreeMap::new());
         }
-        pace.check.take_if(|check| check.is_confirmed());
-        self.send_heads(to, &[Head { through, ..head }], CONFIRM);
+        pace.asked_at = Some(now);
+        pace.asked.retain(|member, _| self.members.is_live(member));
+        for member in to.iter().filter_map(|peer| peer.name.clone()) {
+            pace.asked.entry(member).or_default();
+        }
+        self.send_heads(to, &[Head { through: self.user.pace.through, ..head }], CONFIRM);
     }
 }

@@ -6,12 +6,16 @@
 //!
 //! [`gaps`](super::gaps) deals with what the peer's log can't supply.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::log::{MAX_AGE, run_key};
-use super::{UserBroadcasts, ago};
+use super::UserBroadcasts;
+use super::gaps::{Fetch, Gaps};
+use super::log::{Gap, MAX_AGE, ago, run_key};
+use super::queue::MAX_BROADCAST_BYTES;
+use super::serve::{OVERHEAD_BYTES, oldest_first};
+use crate::field_error::BodyError;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::Doubling;
 use crate::membership::timer::{Timer, TimerKey};
@@ -32,24 +36,39 @@ const BACKOFF: Doubling = Doubling(3);
 
 /// A peer that was ahead of us.
 #[derive(Debug)]
-struct Want {
-    peer: Peer,
+pub(super) struct Want {
+    pub(super) peer: Peer,
     heads: Vec<Head>,
     /// Whether it may be ahead in other runs too.
     is_sample: bool,
+    /// When we began to want this, or when the peer last told us to wait.
     since: Instant,
+    /// Set if we ask because another peer has these gaps.
+    pub(super) gaps: Option<Gaps>,
+}
+
+#[derive(Debug)]
+struct Running {
+    want: Want,
+    began: Instant,
+    max_age: Duration,
+    max_bytes: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
     /// Newest first.
     wants: VecDeque<Want>,
-    running: Vec<(OperationId, Want)>,
+    running: BTreeMap<OperationId, Running>,
     /// When the last pull or state fetch counts as stalled, so that another pull may start.
     pub(super) stalls_at: Option<Instant>,
     /// Pulls in a row that brought nothing.
-    failures: u32,
-    retry_at: Option<Instant>,
+    pub(super) failures: u32,
+    /// Since when all our pulls have failed, while we kept wanting some.
+    failing_since: Option<Instant>,
+    pub(super) retry_at: Option<Instant>,
+    /// How long the last response took.
+    last_took: Duration,
     timer: Option<TimerKey>,
 }
 
@@ -62,17 +81,16 @@ impl Pulls {
     fn may_pull(&self) -> bool {
         !self.wants.is_empty() && self.running.len() < MAX_PULLS
     }
-
-    pub(super) fn end_backoff(&mut self) {
-        self.failures = 0;
-        self.retry_at = None;
-    }
 }
 
 impl UserBroadcasts {
+    pub(super) fn is_fetching(&self) -> bool {
+        matches!(self.fetch, Fetch::Running { .. })
+    }
+
     /// Returns until when the backoff, or an exchange that hasn't stalled, delays the next pull.
     fn next_pull_at(&self) -> Option<Instant> {
-        let is_running = !self.pulls.running.is_empty() || self.gaps.is_fetching();
+        let is_running = !self.pulls.running.is_empty() || self.is_fetching();
         self.pulls.retry_at.max(self.pulls.stalls_at.filter(|_| is_running))
     }
 
@@ -112,7 +130,15 @@ impl Membership {
         // If we forget a peer's heads, ask for all runs instead.
         let is_sample = is_sample || pulls.wants.len() >= MAX_WANTS;
         pulls.wants.truncate(MAX_WANTS - 1);
-        pulls.wants.push_front(Want { peer, heads, is_sample, since: self.clock });
+        pulls.wants.push_front(Want { peer, heads, is_sample, since: self.clock, gaps: None });
+    }
+
+    /// Pulls from `member` what another peer couldn't supply.
+    pub(super) fn ask_about(&mut self, member: Peer, gaps: Gaps) {
+        self.want_broadcasts(member, gaps.ends.clone(), false);
+        if let Some(want) = self.user.pulls.wants.front_mut() {
+            want.gaps = Some(gaps);
+        }
     }
 
     /// Starts a pull if one is wanted, unless another is making progress.
@@ -120,6 +146,7 @@ impl Membership {
         self.confirm_heads();
         self.timers.clear(&mut self.user.pulls.timer);
         if !self.user.pulls.may_pull() {
+            self.user.pulls.failing_since.take_if(|_| self.user.pulls.running.is_empty());
             return;
         }
         if let Some(due) = self.user.next_pull_at().filter(|due| now < *due) {
@@ -142,13 +169,16 @@ impl Membership {
         if wants_all {
             runs.extend(self.user.log.runs.keys());
         }
+        // Allow for the time until the request arrives.
+        let max_age = self.user.horizon.age(now) + pulls.last_took.max(self.config.probe_timeout);
+        // A slow link may have made the earlier pulls time out.
+        let max_bytes = room.min(MAX_PULL_BYTES >> (2 * pulls.failures.min(3)));
         let pull = Pull {
             client: self.local.id(),
             flags: if wants_all { SAMPLE } else { 0 },
-            // Allow for the time until the request arrives.
-            max_age: self.user.horizon.age(now) + self.config.probe_timeout,
-            // A slow link may have made the earlier pulls time out.
-            max_bytes: room.min(MAX_PULL_BYTES >> (2 * pulls.failures.min(3))) as u64,
+            // Round up, since the wire rounds both this and a gap's age down.
+            max_age: max_age + Duration::from_millis(1),
+            max_bytes: max_bytes as u64,
             runs: runs.into_iter().take(MAX_ITEMS).map(|run| self.user.held(run)).collect(),
         };
 
@@ -158,125 +188,161 @@ impl Membership {
         let id = self.start_exchange(want.peer.clone(), kind, Purpose::CatchUp);
         self.stats.broadcast_pulls += 1;
         self.user.pulls.stalls_at = Some(now + self.config.probe_timeout);
-        self.user.pulls.running.push((id, want));
+        self.user.pulls.running.insert(id, Running { want, began: now, max_age, max_bytes });
         // Arm the timer for the other wants, in case this pull stalls.
         self.continue_catch_up(now);
     }
 
     pub(super) fn check_catch_up_invariants(&self, now: Instant) {
-        let UserBroadcasts { pulls, gaps, .. } = &self.user;
+        let pulls = &self.user.pulls;
         assert!(pulls.wants.len() <= MAX_WANTS && pulls.running.len() <= MAX_PULLS);
         assert_eq!(pulls.running.len(), self.io.count_exchanges(Purpose::CatchUp));
-        assert_eq!(usize::from(gaps.is_fetching()), self.io.count_exchanges(Purpose::Cover));
+        assert_eq!(usize::from(self.user.is_fetching()), self.io.count_exchanges(Purpose::Cover));
 
         let is_delayed = self.user.next_pull_at().is_some_and(|due| now < due);
         self.timers.assert_armed(pulls.timer, pulls.may_pull() && is_delayed);
     }
 
-    /// Takes the newest want that is still open.
+    /// Takes the newest want that is still open. A second pull from the same peer would only get the
+    /// same bytes, and slow the first.
     fn next_want(&mut self) -> Option<Want> {
-        let mut want = self.user.pulls.wants.pop_front()?;
+        let Pulls { wants, running, .. } = &mut self.user.pulls;
+        let is_idle = |want: &Want| running.values().all(|pull| pull.want.peer != want.peer);
+        let mut want = wants.remove(wants.iter().position(is_idle)?)?;
         want.heads.retain(|head| self.user.lacks(head));
         if want.heads.is_empty() { self.next_want() } else { Some(want) }
     }
 
-    pub(crate) fn catch_up_answered(
-        &mut self,
-        id: OperationId,
-        response: StreamResponse,
-        now: Instant,
-    ) {
-        let running = &mut self.user.pulls.running;
-        let Some(at) = running.iter().position(|(pull, _)| *pull == id) else { return };
-        let (_, mut want) = running.swap_remove(at);
-
+    pub(crate) fn pull_ended(&mut self, id: OperationId, response: StreamResponse, now: Instant) {
+        let Some(pull) = self.user.pulls.running.remove(&id) else { return };
         let pulled = match &response {
             StreamResponse::CatchUp(body) => {
-                catch_up::decode(body).map_err(|it| self.count_drop(it.reason())).ok()
+                read_response(body, pull.max_bytes).map_err(|it| self.count_drop(it.reason())).ok()
             }
             _ => None,
         };
-        self.stats.broadcast_pulls_failed += u64::from(pulled.is_none());
-        let has_progress = pulled.is_some_and(|pulled| self.take_pulled(&want.peer, pulled, now));
+        let must_wait = matches!(response, StreamResponse::Busy(_));
+        let has_failed = pulled.is_none() && !must_wait;
+        self.stats.broadcast_pulls_failed += u64::from(has_failed);
+        let has_progress = pulled.as_ref().is_some_and(|it| self.take_pulled(&pull, it, now));
 
+        // While streams stay blocked, no response can show us that the logs have moved on.
+        let failing_since = self.user.pulls.failing_since.take().unwrap_or(pull.began);
+        if has_failed && now < failing_since + MAX_AGE {
+            self.user.pulls.failing_since = Some(failing_since);
+        } else if has_failed {
+            self.note_missed("pulls keep failing", now);
+        }
+
+        let mut want = pull.want;
         // If we missed broadcasts in an outage, the others may have missed ours.
         if let Some(name) = want.peer.name.as_ref().filter(|_| has_progress && want.is_sample) {
             self.show_heads(name, now);
         }
+        let is_live = self.is_live(&want.peer);
+        let is_silent = has_failed && (!is_live || want.since + self.config.stream_timeout <= now);
+        if let Some(mut gaps) = want.gaps.take_if(|_| pulled.is_some() || is_silent) {
+            // The response has dealt with the runs that it lists.
+            let listed = || pulled.iter().flatten().map(|part| run_key(part.origin, part.epoch));
+            gaps.ends.retain(|end| listed().all(|run| run != end.run));
+            self.fetch_state(gaps, now);
+        }
 
         want.heads.retain(|head| self.user.lacks(head));
-        let may_retry = self.is_live(&want.peer) && now < want.since + MAX_AGE;
         let pulls = &mut self.user.pulls;
         if has_progress || want.heads.is_empty() {
-            pulls.end_backoff();
+            (pulls.failures, pulls.retry_at) = (0, None);
+            return self.continue_catch_up(now);
+        }
+        if must_wait {
+            (pulls.retry_at, want.since) = (Some(now + self.config.gossip_interval), now);
         } else {
             // After one failure, try the next peer at once.
             let delay = |doublings| BACKOFF.delay(self.config.gossip_interval, doublings);
             pulls.retry_at = pulls.failures.checked_sub(1).map(|it| now + delay(it));
             pulls.failures = pulls.failures.saturating_add(1);
-            if may_retry && pulls.wants.len() < MAX_WANTS {
-                pulls.wants.push_back(want);
-            }
+        }
+        if is_live && now < want.since + MAX_AGE && pulls.wants.len() < MAX_WANTS {
+            pulls.wants.push_back(want);
         }
         self.continue_catch_up(now);
     }
 
     /// Applies the response to a pull, and returns whether it had anything new.
-    fn take_pulled(&mut self, peer: &Peer, pulled: Vec<PulledRun<'_>>, now: Instant) -> bool {
+    fn take_pulled(&mut self, pull: &Running, pulled: &[PulledRun<'_>], now: Instant) -> bool {
+        let peer = &pull.want.peer;
+        self.user.pulls.last_took = now - pull.began;
+        let through = |it: &PulledRun<'_>| self.user.log.through(run_key(it.origin, it.epoch));
+        let before: Vec<u64> = pulled.iter().map(through).collect();
+        // One origin after the other would let a write follow another origin's later delete.
+        for (run, index) in oldest_first(pulled) {
+            self.take_entry(peer, &pulled[run], index, now);
+        }
+
         let mut has_progress = false;
         let mut with_news = Vec::new();
         let mut heads = Vec::new();
         let mut gaps = Vec::new();
-        for part in &pulled {
+        for (part, before) in pulled.iter().zip(before) {
+            let UserBroadcasts { log, horizon, .. } = &mut self.user;
             let Ok(origin) = NodeId::new(part.origin) else { continue };
-            let news_at = part.gap.as_ref().map_or(now, |gap| ago(gap.age, now));
-            let Some(run) = self.user.log.open(&origin, part.epoch, news_at) else { continue };
-            let before = self.user.log.through(run);
-            self.take_entries(peer, &origin, part, now);
-            gaps.extend(self.advance_run(peer, run, part, now));
+            let since = part.gap.as_ref().map_or(now, |gap| ago(gap.age, now));
+            let Some(run) = log.open(&origin, part.epoch, since) else { continue };
 
-            let has_advanced = self.user.log.through(run) > before;
+            match part.gap.as_ref().filter(|gap| gap.last > log.through(run)) {
+                // The pull was so slow that the peer left out what was sent just after our join.
+                Some(gap) if (pull.max_age..horizon.age(now).min(MAX_AGE)).contains(&gap.age) => {}
+                Some(gap) if !horizon.covers(peer, gap.age, now) => {
+                    gaps.push((Head { run, through: gap.last }, gap.age));
+                }
+                gap => {
+                    let gap = gap.map(|gap| Gap { last: gap.last, since });
+                    log.adopt(Head { run, through: part.through }, gap);
+                }
+            }
+
+            let has_advanced = log.through(run) > before;
             has_progress |= has_advanced;
             if has_advanced && !part.entries.is_empty() {
-                with_news.push(self.user.log.head(run));
+                with_news.push(log.head(run));
             }
             heads.push(Head { run, through: part.head });
         }
 
         self.announce_heads(&with_news, now);
-        // Fetch one state at a time. Further pulls bring up the other gaps again.
-        let needs_cover = !gaps.is_empty() && !self.user.gaps.is_fetching();
         // A response without news must not start another pull, or a faulty peer could keep us busy.
-        heads.retain(|head| (has_progress || needs_cover) && self.user.lacks(head));
+        // Only a state fetch needs one, for what follows the gaps.
+        let has_new_gaps = !gaps.is_empty() && !self.user.is_fetching();
+        let continues = has_progress || (has_new_gaps && pull.want.gaps.is_some());
+        heads.retain(|head| continues && self.user.lacks(head));
         self.want_broadcasts(peer.clone(), heads, false);
-        if needs_cover {
-            self.close_gaps(peer, gaps, now);
-        } else if has_progress && gaps.is_empty() {
-            self.user.gaps.note_none();
-        }
-        has_progress || needs_cover
+        self.close_gaps(&pull.want, &gaps, now);
+        has_progress || has_new_gaps
     }
 
-    fn take_entries(&mut self, peer: &Peer, origin: &NodeId, part: &PulledRun<'_>, now: Instant) {
-        for entry in part.entries.iter().filter(|entry| entry.kind != BroadcastKind::Unlogged) {
-            let broadcast = Broadcast {
-                origin,
-                epoch: part.epoch,
-                sequence: entry.sequence,
-                hops: 0,
-                priority: 0,
-                payload: entry.payload,
-                kind: entry.kind,
-            };
-            let sent_at = ago(entry.age, now);
-            if self.take_broadcast(peer.addr, origin, &broadcast, sent_at, now) {
-                self.stats.broadcasts_pulled += 1;
-                // It won't travel in packets from here, so show it to others at once.
-                self.user.log.settle((run_key(origin, part.epoch), entry.sequence), now);
-                // On average, each member serves one copy. Paying for it limits all senders
-                // together.
-                self.charge_rounds(entry.payload.len(), sent_at);
-            }
+    fn take_entry(&mut self, peer: &Peer, part: &PulledRun<'_>, index: usize, now: Instant) {
+        let catch_up::PulledEntry { sequence, kind, age, payload } = part.entries[index];
+        let origin = NodeId::new(part.origin).ok().filter(|_| kind != BroadcastKind::Unlogged);
+        let (Some(origin), epoch) = (&origin, part.epoch) else { return };
+        let broadcast = Broadcast { origin, epoch, sequence, hops: 0, priority: 0, payload, kind };
+        if self.take_broadcast(peer.addr, origin, &broadcast, ago(age, now), now) {
+            self.stats.broadcasts_pulled += 1;
+            // It won't travel in packets from here, so show it to others at once.
+            self.user.log.settle((run_key(origin, epoch), sequence), now);
+            // On average, each member serves one copy. Paying for it limits all senders together.
+            self.charge_rounds(payload.len(), ago(age, now));
         }
     }
+}
+
+/// Decodes the response to a pull of `max_bytes`, which only its last broadcast may exceed.
+fn read_response(body: &[u8], max_bytes: usize) -> Result<Vec<PulledRun<'_>>, BodyError> {
+    let runs: Vec<PulledRun<'_>> = catch_up::decode(body)?;
+    let lengths = || runs.iter().flat_map(|run| &run.entries).map(|entry| entry.payload.len());
+    let longest = lengths().max().unwrap_or(0);
+    let bytes: usize = lengths().map(|len| len + OVERHEAD_BYTES).sum();
+    if longest > MAX_BROADCAST_BYTES || bytes > max_bytes + longest + OVERHEAD_BYTES {
+        return Err(BodyError::Malformed("a response has more broadcasts than the pull allows"));
+    }
+    Ok(runs)
 }

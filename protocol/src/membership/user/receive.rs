@@ -10,6 +10,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use super::log::OTHERS;
 use super::queue::{Priority, Queued};
 use crate::membership::{Membership, Relation};
 use crate::message::{Broadcast, BroadcastKind, Message};
@@ -61,7 +62,8 @@ impl Membership {
     ) -> bool {
         // Log duplicates too, since `seen` may have closed a number that the log still lacks.
         let is_logged = broadcast.kind != BroadcastKind::Unlogged && self.own_record().catches_up();
-        let is_current = !is_logged || self.user.log.insert(origin, broadcast, sent_at, now);
+        let log = &mut self.user.log;
+        let is_current = !is_logged || log.insert((origin, OTHERS), broadcast, sent_at, now);
 
         let Broadcast { epoch, sequence, payload, .. } = *broadcast;
         let members = &self.members;
@@ -75,6 +77,10 @@ impl Membership {
             self.user.unlogged_at = Some(now);
         }
         if is_current {
+            self.user.has_delivered = true;
+            if !self.io.has_room_for_message() {
+                self.note_deliveries(true, now);
+            }
             self.deliver(from, Some(origin.clone()), payload);
         }
         true

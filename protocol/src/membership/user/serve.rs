@@ -1,12 +1,13 @@
 //! Serves pulls of missed broadcasts from the [log](super::log).
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::heads::is_running;
-use super::log::{Gap, Log, MAX_AGE};
+use super::heads::is_served;
+use super::log::{Entry, Gap, Log, MAX_AGE};
 use super::pulls::MAX_PULL_BYTES;
 use crate::error::ExchangeError;
 use crate::membership::Membership;
@@ -16,7 +17,9 @@ use crate::wire::catch_up::{self, Head, Held, Pull, PulledEntry, PulledGap, Pull
 
 /// What a broadcast counts for in addition to its payload. It covers the client's queue entry, and
 /// keeps a response well below the messages that the client's state machine can hold.
-const OVERHEAD_BYTES: usize = 512;
+pub(super) const OVERHEAD_BYTES: usize = 512;
+/// Keeps a response within [`catch_up::MAX_BODY_BYTES`]. The next pull gets the other runs.
+const MAX_RUNS: usize = 2048;
 
 impl Membership {
     /// Answers a request with [`topics::CATCH_UP`](crate::wire::topics::CATCH_UP).
@@ -43,27 +46,53 @@ impl Membership {
         let held: BTreeMap<_, _> = pull.runs.iter().map(|held| (held.head.run, held)).collect();
         let wants_all = pull.flags & catch_up::SAMPLE != 0;
         let keys = if wants_all { Vec::from_iter(log.runs.keys()) } else { held.keys().collect() };
-        let mut bytes_left = pull.max_bytes.clamp(1, MAX_PULL_BYTES as u64) as usize;
+        let max_bytes = pull.max_bytes.clamp(1, MAX_PULL_BYTES as u64) as usize;
 
         let mut pulled = Vec::new();
         for (&key, run) in keys.into_iter().filter_map(|key| log.runs.get_key_value(key)) {
             let nothing = Held { head: Head { run: key, through: 0 }, ranges: Vec::new() };
             let held = held.get(&key).copied().unwrap_or(&nothing);
-            if now < run.news_at + MAX_AGE || is_running(&self.members, run) {
-                pulled.extend(supply(log, held, pull.max_age.min(MAX_AGE), &mut bytes_left, now));
+            if pulled.len() < MAX_RUNS && is_served(&self.members, run, now) {
+                pulled.extend(supply(log, held, pull.max_age.min(MAX_AGE), max_bytes, now));
+            }
+        }
+
+        // Fill the response with the oldest broadcasts, so that a later one has none from before.
+        let mut bytes = 0;
+        for (run, index) in oldest_first(&pulled) {
+            let PulledRun { through, entries, .. } = &mut pulled[run];
+            if bytes < max_bytes {
+                bytes += entries[index].payload.len() + OVERHEAD_BYTES;
+            } else if let Some(omitted) = entries.get(index) {
+                *through = omitted.sequence - 1;
+                entries.truncate(index);
             }
         }
         Ok(catch_up::encode(&pulled).into())
     }
 }
 
-/// Returns what the client lacks of one run, or `None` if it isn't behind. The last broadcast may
-/// exceed `bytes_left`.
+/// Returns the positions of all entries by age, but in the order of their numbers within each run.
+pub(super) fn oldest_first(runs: &[PulledRun<'_>]) -> impl Iterator<Item = (usize, usize)> + use<> {
+    let mut positions = Vec::new();
+    for (run, part) in runs.iter().enumerate() {
+        let mut age = Duration::MAX;
+        for (index, entry) in part.entries.iter().enumerate() {
+            age = age.min(entry.age);
+            positions.push((Reverse(age), run, index));
+        }
+    }
+    positions.sort_unstable();
+    positions.into_iter().map(|(_, run, index)| (run, index))
+}
+
+/// Returns what the client lacks of one run, or `None` if it isn't behind. It only omits entries
+/// after more than `max_bytes` of them, so the caller's limit then lowers `through`.
 fn supply<'a>(
     log: &'a Log,
     Held { head: held, ranges }: &Held,
     max_age: Duration,
-    bytes_left: &mut usize,
+    max_bytes: usize,
     now: Instant,
 ) -> Option<PulledRun<'a>> {
     let run = log.runs.get(&held.run)?;
@@ -71,7 +100,6 @@ fn supply<'a>(
     let first = held.through.checked_add(1).filter(|first| *first <= head)?;
     let age = |at| now.saturating_duration_since(at);
 
-    let mut through = head;
     let mut gap = run.gap.filter(|gap| gap.last >= first);
     let mut entries = Vec::new();
     for (sequence, entry) in log.entries(held.run, first..=head) {
@@ -81,20 +109,14 @@ fn supply<'a>(
 
         if age(entry.sent_at) > max_age {
             gap = Some(Gap { last: sequence, since: entry.arrived_at }.and(gap));
-        } else if *bytes_left == 0 {
-            through = sequence - 1;
+        } else if entries.len() > max_bytes / OVERHEAD_BYTES + 1 {
             break;
         } else {
-            *bytes_left = bytes_left.saturating_sub(payload.len() + OVERHEAD_BYTES);
-            entries.push(PulledEntry {
-                sequence,
-                kind: entry.kind,
-                age: age(entry.sent_at),
-                payload,
-            });
+            let Entry { kind, sent_at, .. } = *entry;
+            entries.push(PulledEntry { sequence, kind, age: age(sent_at), payload });
         }
     }
 
     let gap = gap.map(|gap| PulledGap { last: gap.last.min(head), age: age(gap.since) });
-    Some(PulledRun { origin: &run.origin, epoch: run.epoch, head, through, gap, entries })
+    Some(PulledRun { origin: &run.origin, epoch: run.epoch, head, through: head, gap, entries })
 }

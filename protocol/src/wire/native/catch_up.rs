@@ -9,6 +9,8 @@ use crate::message::BroadcastKind;
 
 /// Limits each list, so that a body can't take much more memory than its bytes.
 pub(crate) const MAX_ITEMS: usize = 1 << 16;
+/// Limits a pull and its response, each of which takes up to twelve times as much once decoded.
+pub(crate) const MAX_BODY_BYTES: usize = 2 << 20;
 
 pub(crate) const NO_FLAGS: u8 = 0;
 /// On heads, the sender may be ahead in other runs too. On a pull, the client wants those as well.
@@ -83,6 +85,9 @@ bodies! {
 }
 
 pub(crate) fn decode<'a, T: Field<'a>>(body: &'a [u8]) -> Result<T, BodyError> {
+    if body.len() > MAX_BODY_BYTES {
+        return Err(BodyError::Malformed("a pull or its response is too long"));
+    }
     T::read(&mut Fields(body))
 }
 
