@@ -5,18 +5,17 @@
 #![allow(missing_debug_implementations, reason = "these wrappers are no part of the API")]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use memberlist_protocol::Member;
 
 use crate::config::Config;
+use crate::driver::CHECKS_INVARIANTS;
 use crate::error::StartError;
 use crate::events::hub::Hub;
 use crate::events::{Event, Notice};
 use crate::handle::builder::check::layers;
 use crate::layers::{LayerError, Layers};
-
-pub(crate) static CHECKS_INVARIANTS: AtomicBool = AtomicBool::new(false);
 
 /// Makes the nodes that this process starts from now on check the invariants of their state
 /// machines. A node that finds one broken panics.

@@ -74,7 +74,7 @@ impl Calls {
         self.last_number
     }
 
-    /// Puts the call that has the turn back in line, ahead of the later ones that it conflicts with.
+    /// Puts the call that has the turn back in line, ahead of later ones that it conflicts with.
     fn pause(&mut self, number: u64, call: Call, line: usize) {
         let conflicts = |at: &usize| self.waiting[*at].values().any(|it| it.conflicts_with(&call));
         let line = (0..line).find(conflicts).unwrap_or(line);

@@ -56,7 +56,6 @@ async fn a_false_suspicion_can_be_followed_from_the_probe_to_the_refutation() {
     sleep(3 * SECOND).await;
 
     let lines = take_decisions(&log, Level::DEBUG);
-    println!("{}", lines.join("\n"));
     assert_tells(
         &lines,
         &[
@@ -101,7 +100,8 @@ async fn syncs_pulls_fetches_and_waits_give_their_reasons() {
     assert_tells(&lines, &[&["pulling broadcasts", "behind=", "1..=1"]]);
     assert_tells(&lines, &[&["broadcast waits", r#"own="a""#, "send backlog"]]);
 
-    // The broadcast and the change of metadata are both older than gossip and the logs reach.
+    // The cut lasts longer than logs keep a broadcast.
+    sleep(5 * SECOND).await;
     cluster.network().partition(&[addr(0), addr(1)], &[addr(2)]);
     nodes[0].broadcast("missed").await.unwrap();
     nodes[0].update_meta("changed").await.unwrap();

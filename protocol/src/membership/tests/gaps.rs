@@ -229,6 +229,20 @@ fn other_members_broadcasts_displace_neither_our_own_nor_the_numbers_after_a_hol
 }
 
 #[test]
+fn a_flood_of_empty_broadcasts_waits_for_silent_receivers() {
+    let mut one = with_members(SingleNode::new(Config::lan()));
+    one.healthy = true;
+    for _ in 0..50 {
+        while one.machine.broadcast(b"", Relation::Unique, Priority::Normal, one.now).is_ok() {}
+        if one.machine.awaits_receivers(Priority::Normal, one.now) {
+            return;
+        }
+        one.advance(ms(100));
+    }
+    panic!("the sender never waits");
+}
+
+#[test]
 fn a_suspension_ages_the_log_and_the_join() {
     let mut one = node();
     one.receive(1, &[broadcast(1, UNIQUE, b"old")]);

@@ -33,7 +33,7 @@ const SHOWN_FOR: Duration = Duration::from_secs(25);
 const ANNOUNCED_FOR: Duration = Duration::from_secs(10);
 const MAX_HEADS: usize = 48;
 /// One in this many pings and acks carries old heads. It's odd, so that both kinds get their turn.
-const OLD_HEADS_EVERY: usize = 13;
+const OLD_EVERY: usize = 13;
 /// Limits the packets of one announcement.
 const MAX_PACKETS: usize = 32;
 /// The size of a head whose number is below 2^32.
@@ -172,11 +172,11 @@ impl Membership {
     /// two of any age.
     fn old_heads(&self, now: Instant) -> Vec<Head> {
         // Each node starts at another place, so that together they show all heads sooner.
-        let count = self.user.announcements.pings.wrapping_add(self.user.epoch as usize);
+        let ping = self.user.announcements.pings.wrapping_add(self.user.epoch as usize);
         let mut heads = Vec::new();
-        for age in [MAX_AGE, Duration::MAX].into_iter().filter(|_| count % OLD_HEADS_EVERY == 0) {
+        for age in [MAX_AGE, Duration::MAX].into_iter().filter(|_| ping.is_multiple_of(OLD_EVERY)) {
             let all: Vec<_> = self.served_heads(age, now).collect();
-            let first = 2 * (count / OLD_HEADS_EVERY) % all.len().max(1);
+            let first = 2 * (ping / OLD_EVERY) % all.len().max(1);
             heads.extend(all.iter().cycle().skip(first).take(all.len().min(2)));
         }
         heads

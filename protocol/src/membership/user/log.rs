@@ -3,8 +3,8 @@
 //! Invariant: for every number up to a run's `through`, the application has had the broadcast, its
 //! replacement, or the state of a node for which this held. Only `seen` decides on duplicates.
 //!
-//! This node's own broadcasts have their own [`Shelf`], so that members can get a broadcast from its
-//! origin however much the others send.
+//! This node's own broadcasts have their own [`Shelf`], so that members can get a broadcast from
+//! its origin however much the others send.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::RangeInclusive;

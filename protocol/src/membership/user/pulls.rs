@@ -203,8 +203,8 @@ impl Membership {
         self.timers.assert_armed(pulls.timer, pulls.may_pull() && is_delayed);
     }
 
-    /// Takes the newest want that is still open. A second pull from the same peer would only get the
-    /// same bytes, and slow the first.
+    /// Takes the newest want that is still open. A second pull from the same peer would only get
+    /// the same bytes, and slow the first.
     fn next_want(&mut self) -> Option<Want> {
         let Pulls { wants, running, .. } = &mut self.user.pulls;
         let is_idle = |want: &Want| running.values().all(|pull| pull.want.peer != want.peer);
