@@ -3,14 +3,10 @@
 //! The rules are in the state machine. The driver copies each new version of a map to the published
 //! view, which shares its memory with the state machine.
 
-use std::time::Duration;
-
 use memberlist_protocol::{Member, MemberState, StateBatch, StateError};
 use memberlist_transport::Transport;
-use tokio::time::{sleep, timeout};
 
 use super::Memberlist;
-use super::leave::LEAVE_CHECK_INTERVAL;
 use crate::command::Command;
 use crate::events::placement::Placement;
 use crate::events::placement_watch::PlacementWatch;
@@ -71,27 +67,6 @@ impl<T: Transport> Memberlist<T> {
     pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
         let updating = self.commands().ask(|reply| Command::UpdateState(batch, reply));
         updating.await.unwrap_or(Err(StateError::Closed))
-    }
-
-    /// Waits up to `limit` for our last state change to reach the other members.
-    pub(super) async fn deliver_last_change(&self, limit: Duration) {
-        // Version 0 means that we never published any state.
-        if self.member_state(self.name()).version() == 0 {
-            return;
-        }
-
-        let confirming = async {
-            // After shutdown, the next call fails too and ends the loop.
-            let _ =
-                self.commands().call(|machine, now| machine.begin_state_confirmation(now)).await;
-            while self.commands().call(|machine, now| machine.check_state_confirmed(now)).await
-                == Ok(false)
-            {
-                sleep(LEAVE_CHECK_INTERVAL).await;
-            }
-        };
-        // Leave anyway if a member doesn't get the change in time.
-        let _ = timeout(limit, confirming).await;
     }
 
     /// Returns the current state of a live member, or of this node.

@@ -6,8 +6,8 @@ use memberlist_protocol::{Finding, Membership};
 use memberlist_transport::{Backoff, Transport, lock};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::drain::wait_while;
 use super::join::failure::{obstacle, unreachable_seeds};
-use super::leave::wait_while;
 use super::{Inner, Memberlist};
 use crate::error::{Closed, NotReady, SeedResult, WaitError};
 
@@ -256,7 +256,7 @@ impl Inner {
             let is_trying = || hub.live_count() == 1 && !lock(&self.seed_tasks).has_finished(at);
             wait_while(at + self.shared.probe_timeout, is_trying).await;
         }
-        if self.shared.sent_joins.has_response() {
+        if self.shared.join_responses.has_response() {
             return Err(NotReady::Joining);
         }
 

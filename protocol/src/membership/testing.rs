@@ -44,6 +44,7 @@ impl Membership {
         assert_eq!(own.incarnation(), self.local.incarnation());
         assert_eq!(own.state(), if self.has_left() { NodeState::Left } else { NodeState::Alive });
 
+        self.timers.assert_armed(self.leaving.timer, !self.leaving.calls.is_empty());
         self.prober.check_invariants(&self.timers, &self.config);
         self.sync.check_invariants(&self.timers);
         self.members.check_invariants(&self.timers, &self.config)

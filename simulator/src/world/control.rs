@@ -17,6 +17,8 @@ use super::{Watch, World};
 use crate::network::ProcessId;
 use crate::process::{Arrival, Pause, Process};
 
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl<W: Watch> World<W> {
     /// Adds a process and starts it without a join. Its packets are not compressed, since the
     /// papers count uncompressed bytes.
@@ -214,10 +216,10 @@ impl<W: Watch> World<W> {
         self.with_machine(id, |machine| machine.check_seeds(vec![peer], now));
     }
 
-    /// Makes a process leave the cluster.
+    /// Makes a process leave the cluster, after it has delivered its last member state.
     pub fn leave(&mut self, id: ProcessId) {
         let now = self.instant();
-        self.with_machine(id, |machine| machine.leave(now));
+        self.with_machine(id, |machine| machine.leave_within(LEAVE_TIMEOUT, now));
         self.trace.note(self.now, &format!("leave  n{id}"));
     }
 

@@ -114,7 +114,7 @@ impl Retries {
 
     /// Makes the attempts that are due, until none is running. Returns when to call this again.
     async fn run(&mut self, node: &Inner) -> Result<Instant, Closed> {
-        let joins = &node.shared.sent_joins;
+        let joins = &node.shared.join_responses;
         let mut running = FuturesUnordered::new();
         let mut rejection_check = Instant::now() + REJECTION_CHECK_INTERVAL;
         loop {

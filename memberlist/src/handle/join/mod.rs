@@ -252,7 +252,8 @@ impl Inner {
         let peer = Peer { addr, name };
         // Hold this until the attempt is recorded, so that a readiness check sees one of the two.
         let is_other = addr != self.transport.advertise_addr();
-        let response = if is_other { self.shared.sent_joins.watch(addr) } else { Arc::default() };
+        let response =
+            if is_other { self.shared.join_responses.watch(addr) } else { Arc::default() };
         let answer = self
             .shared
             .commands

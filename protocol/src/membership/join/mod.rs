@@ -31,7 +31,7 @@ use self::rediscover::Rediscovery;
 use self::sources::Sources;
 use super::OperationId;
 use super::timer::TimerKey;
-use crate::node::Node;
+use crate::node::{Node, NodeState};
 
 #[derive(Debug, Default)]
 pub(crate) struct Joins {
@@ -43,6 +43,8 @@ pub(crate) struct Joins {
     sources: Sources,
     rediscovery: Rediscovery,
     reconnect_timer: Option<TimerKey>,
+    /// Whether the last other member to go has left or died.
+    pub(crate) last_departure: Option<NodeState>,
 }
 
 impl Joins {

@@ -19,11 +19,7 @@ use super::LocalNode;
 use crate::membership::table::transition::check_range;
 use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Dead, Message};
-use crate::node::{NodeState, Peer};
-
-/// How many members we send our leave message to directly, if our usual gossip targets have left
-/// too.
-const MAX_WITNESSES: usize = 32;
+use crate::node::NodeState;
 
 impl LocalNode {
     pub(super) fn begin_leave(&mut self, operation: OperationId) {
@@ -55,7 +51,8 @@ impl LocalNode {
 }
 
 impl Membership {
-    /// Leaves the cluster. [`Event::BroadcastDone`] reports when the leave message has been sent.
+    /// Leaves the cluster at once. [`Event::BroadcastDone`] reports when the leave message has been
+    /// sent. If the process is about to exit, use [`leave_within`](Self::leave_within).
     ///
     /// The event is emitted immediately if this node is alone. Repeated calls send nothing: they
     /// return the same operation while it is in progress, and a completed one afterwards.
@@ -89,21 +86,6 @@ impl Membership {
         }
         self.seek_confirmation(now);
         done
-    }
-
-    /// Chooses members that can confirm the leave. Once gossip has sent the leave message, each
-    /// [`ping`](Self::ping) carries it.
-    ///
-    /// The first choice needs no new connections. A retry takes more members, from all zones.
-    #[doc(hidden)]
-    pub fn leave_witnesses(&mut self, is_retry: bool, now: Instant) -> Vec<Peer> {
-        let count = self.config.gossip_nodes;
-        let chosen = if is_retry {
-            self.select(now).any_alive(MAX_WITNESSES, |_| true)
-        } else {
-            self.select(now).gossip(count, |record| record.state() == NodeState::Alive)
-        };
-        chosen.into_iter().map(|position| self.peer_at(position)).collect()
     }
 
     /// Stops gossiping about others, syncing, suspecting and watching for crashes.

@@ -128,8 +128,7 @@ impl Membership {
     }
 
     /// Returns whether broadcasts could be lost if this node stopped now.
-    #[doc(hidden)]
-    pub fn is_handing_over(&self, now: Instant) -> bool {
+    pub(crate) fn is_handing_over(&self, now: Instant) -> bool {
         self.has_unconfirmed_broadcasts() || Some(now) < self.user.announcements.offered_until
     }
 
