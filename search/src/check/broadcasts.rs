@@ -1,14 +1,14 @@
 //! The promises about broadcasts in the native format.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::limits::MINUTE;
 use super::sample::Sample;
 use super::{Promise, World, report};
-use crate::scenario::{Action, Period, Slots, Step};
+use crate::scenario::{Action, Ending, LEAVE_TIMEOUT, Period, Slots, Step};
 use crate::world::Process;
 
 /// The time in which a broadcast must arrive. It covers a late copy, and the queues after the
@@ -40,6 +40,8 @@ pub(crate) struct Ledger {
     incomplete: RefCell<Vec<(usize, Duration)>>,
     /// When each process was last told that it has missed broadcasts, by its id.
     told_at: RefCell<BTreeMap<usize, Duration>>,
+    /// The processes whose `leave` has promised that a member that stays has their broadcasts.
+    handed_over: RefCell<BTreeSet<usize>>,
 }
 
 impl Ledger {
@@ -62,6 +64,17 @@ impl Ledger {
 
     pub(crate) fn note_missed(&self, process: &Process, at: Duration) {
         self.told_at.borrow_mut().insert(process.id, at);
+    }
+
+    /// Notes that `leave` has returned `Ok`, while the process listed this many other members.
+    pub(crate) fn note_leave(&self, world: &World, process: &Process, listed: usize) {
+        let has_just_left = |other: &&Rc<Process>| match other.stopped.get() {
+            Some((at, Ending::Leave)) => other.id != process.id && world.now() < at + 2 * MINUTE,
+            _ => false,
+        };
+        if world.processes().iter().filter(has_just_left).count() <= listed {
+            self.handed_over.borrow_mut().insert(process.id);
+        }
     }
 
     pub(crate) fn deliver(&self, world: &World, number: usize, receiver: &Process) {
@@ -91,6 +104,7 @@ pub(super) fn check_losses(world: &World) {
         let Some(accepted_at) = *accepted_at else { continue };
         needlessly_told
             .retain(|id, _| !lacks(&processes[*id]) || accepted_at < processes[*id].started);
+        check_hand_over(world, number, broadcast, accepted_at);
 
         // A broadcast that only stopped processes have had leaves no trace.
         let is_known = from.is_running() || receivers.iter().any(|id| processes[*id].is_running());
@@ -111,6 +125,31 @@ pub(super) fn check_losses(world: &World) {
     for (id, at) in needlessly_told.into_iter().filter(|(id, _)| processes[*id].is_running()) {
         let detail = format!("{} has every broadcast since its start", processes[id]);
         report(world, Promise::ReportedLossIsReal, at, &detail);
+    }
+}
+
+fn check_hand_over(world: &World, number: usize, broadcast: &Broadcast, accepted_at: Duration) {
+    let Broadcast { from, listed, receivers, .. } = broadcast;
+    let ledger = &world.checks.broadcasts;
+    let Some((left_at, _)) = from.stopped.get() else { return };
+    let has_peers = listed.iter().any(|process| process.id != from.id);
+    if !has_peers || !ledger.handed_over.borrow().contains(&from.id) {
+        return;
+    }
+
+    let period = accepted_at..=left_at + LEAVE_TIMEOUT;
+    let may_have_confirmed = |process: &Rc<Process>| {
+        // The sender may not know of an earlier stop, and can't know of a later one.
+        let stays = process.stopped.get().is_none_or(|(at, _)| at > accepted_at && at != left_at);
+        // A member also confirms what it needn't or can't deliver to its application.
+        let is_excused = period.contains(&process.started)
+            || world.scenario.delays_messages(process.slot, &period)
+            || ledger.told_at.borrow().get(&process.id).is_some_and(|at| *at >= accepted_at);
+        process.id != from.id && stays && (receivers.contains(&process.id) || is_excused)
+    };
+    if !world.processes().iter().any(may_have_confirmed) {
+        let detail = format!("{from} has left with Ok, but no member has its broadcast {number}");
+        report(world, Promise::LeaveHandsOver, accepted_at, &detail);
     }
 }
 

@@ -133,6 +133,9 @@ pub(crate) enum Promise {
     LossIsReported,
     /// A member that gets every broadcast since its start is never told that it has missed some.
     ReportedLossIsReal,
+    /// In the native format, if `leave` returns `Ok`, each broadcast of the process reaches a
+    /// member that doesn't leave with it, unless most members have left.
+    LeaveHandsOver,
     /// Without force or `give_up`, a member that has missed a key step gets the new key. That
     /// includes one that has left, and returns within the grace period of a schedule. With a join
     /// key, it holds for each host and after any command.

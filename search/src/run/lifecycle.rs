@@ -104,8 +104,9 @@ impl World {
         if how == Ending::Leave {
             let left = node.leave(LEAVE_TIMEOUT).await;
             self.log(format_args!("{process} has left: {left:?}"));
-            if let Err(error) = left {
-                check::daily::note_failed_leave(self, process, &error);
+            match left {
+                Ok(()) => self.checks.broadcasts.note_leave(self, process, node.member_count()),
+                Err(error) => check::daily::note_failed_leave(self, process, &error),
             }
 
             // The shutdown closes the connections while the network still carries the process's

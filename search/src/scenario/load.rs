@@ -1,4 +1,5 @@
-//! Draws a heavy load of broadcasts for a cluster that has recovered from all other steps.
+//! Draws broadcasts for a cluster that has recovered from all other steps: a heavy load, or the
+//! last ones of members that leave during a cut.
 //!
 //! The load exceeds what the logs hold, and the links often carry less than the senders may send.
 
@@ -8,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::draw::pick;
-use super::{Action, Scenario, Settings, Slots, Step};
+use super::{Action, Address, Effect, Ending, LinkFault, Restart, Scenario, Settings, Slots, Step};
 
 /// Larger clusters would take too much CPU time.
 const MAX_MEMBERS: usize = 10;
@@ -21,7 +22,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(60);
 pub(super) fn draw(rng: &mut StdRng, settings: &Settings, at: Duration) -> Vec<Step> {
     let members = settings.members;
     if members > MAX_MEMBERS || !rng.random_bool(0.4) {
-        return Vec::new();
+        return draw_last_broadcasts(rng, members, at);
     }
     let step = |lasts, action| Step { number: 0, at, lasts, action };
 
@@ -42,6 +43,28 @@ pub(super) fn draw(rng: &mut StdRng, settings: &Settings, at: Duration) -> Vec<S
         steps.push(step(lasts, pick(rng, [Action::SlowRead { slot }, Action::Stall { slot }])));
     }
     steps
+}
+
+fn draw_last_broadcasts(rng: &mut StdRng, members: usize, at: Duration) -> Vec<Step> {
+    if members < 3 || rng.random_bool(0.5) {
+        return Vec::new();
+    }
+    let step = |after, lasts, action| Step {
+        number: 0,
+        at: at + Duration::from_millis(after),
+        lasts: Duration::from_secs(lasts),
+        action,
+    };
+
+    let slots: Slots = (members - pick(rng, [1, 2])..members).collect();
+    let cut = LinkFault { effect: Effect::Cut, from: slots, to: slots.others(), both_ways: true };
+    let broadcast = Action::Broadcast { slots, bytes: pick(rng, [50, 5_000]), times: 1 };
+    let restart = Some(Restart { keeps_name: true, address: Address::Same });
+    vec![
+        step(0, pick(rng, [1, 4, 10]), Action::Link(cut)),
+        step(100, 0, broadcast),
+        step(pick(rng, [110, 2_000]), 20, Action::Stop { slots, how: Ending::Leave, restart }),
+    ]
 }
 
 impl Scenario {

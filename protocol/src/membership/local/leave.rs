@@ -2,8 +2,8 @@
 //!
 //! A node leaves by announcing its own death. Other members mark it *left* rather than *dead*, and
 //! neither suspect it nor reconnect to it. The node stops refuting, probing, suspecting and
-//! syncing. It still relays user broadcasts, answers pings, and resends the leave message to
-//! members that keep pinging it.
+//! syncing. It still relays user broadcasts and other leaves, answers pings, and resends the leave
+//! message to members that keep pinging it.
 //!
 //! Two differences from Go:
 //!
@@ -88,9 +88,11 @@ impl Membership {
         done
     }
 
-    /// Stops gossiping about others, syncing, suspecting and watching for crashes.
+    /// Stops gossiping anything but leaves, syncing, suspecting and watching for crashes.
     pub(super) fn stop_acting(&mut self, now: Instant) {
-        self.gossip.drop_updates_about_others(&self.local.id, &mut self.io);
+        let has_left =
+            |id: &str| self.members.get(id).is_some_and(|it| it.state() == NodeState::Left);
+        self.gossip.keep_updates_about(|id| *id == self.local.id || has_left(id), &mut self.io);
         self.sync.abort_delta();
         self.user.horizon.note_leave();
         self.end_suspicions(now);

@@ -7,6 +7,10 @@
 //! and the remaining members would then declare this node dead. To prevent that, the node
 //! piggybacks the message on pings until a member that is staying replies. Seeds of unfinished
 //! joins are pinged too, because a seed may list this node before this node knows any member.
+//!
+//! Logged broadcasts count as delivered once a member that stays has confirmed them. A leaving
+//! member's confirmation isn't enough, because the two may be cut off together. The exception is a
+//! cluster that stops as a whole: if most members have left, the silent rest have probably exited.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,6 +38,8 @@ pub struct Owed {
     pub member_state: bool,
     /// The number of broadcasts that weren't sent, including those that this node forwards.
     pub unsent: usize,
+    /// A lower bound on this node's broadcasts that no member that stays has confirmed.
+    pub unconfirmed: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -50,7 +56,7 @@ enum Phase {
     AwaitingJoins,
     /// Has sent this many rounds of pings. We have left even if nobody responds.
     Confirming(u8),
-    /// Sends the queued broadcasts, and lets members pull from us.
+    /// Sends the queued broadcasts, lets members pull from us, and waits for a confirmation.
     HandingOver,
 }
 
@@ -171,6 +177,7 @@ impl Membership {
                 None
             }
             Phase::HandingOver if is_within(3) && self.is_handing_over(now) => None,
+            Phase::HandingOver if self.awaited_confirmations() > 0 => None,
             Phase::HandingOver => Some(Phase::Idle),
         }
     }
@@ -189,10 +196,13 @@ impl Membership {
         self.leave(now);
         self.leaving.acked.clear();
         self.leaving.lost = Owed { meta, member_state, ..Owed::default() };
-        // If the last of the others has left before us, nobody misses our broadcasts.
-        let is_missed = self.joins.last_departure != Some(NodeState::Left);
-        if !has_peers && self.leaving.has_other_seeds && is_missed {
-            self.leaving.lost.unsent = self.user.fresh();
+        let held = self.user.fresh() + self.unconfirmed_broadcasts();
+        match self.joins.last_departure {
+            _ if has_peers => {}
+            Some(NodeState::Dead) => self.leaving.lost.unconfirmed = held,
+            None if self.leaving.has_other_seeds => self.leaving.lost.unsent = held,
+            // Our last peer has left, or there never was one, so nobody misses the broadcasts.
+            _ => {}
         }
         Some(Phase::Announcing)
     }
@@ -228,9 +238,19 @@ impl Membership {
         Some(Phase::Confirming(rounds + 1))
     }
 
+    /// Returns how many of our broadcasts a member still has to confirm.
+    fn awaited_confirmations(&self) -> usize {
+        // In a rolling update, newer members have replaced those that left before their join.
+        let recent = self.members.iter().filter(|it| Some(it.since) > self.joins.last_arrival);
+        let left = recent.filter(|it| it.state() == NodeState::Left && !self.is_self(&it.id));
+        let may_stay = self.members.live() >= left.count().max(1);
+        if self.has_left() && may_stay { self.unconfirmed_broadcasts() } else { 0 }
+    }
+
     fn owed(&self) -> Owed {
         let Leaving { lost, phase, was_alone, .. } = self.leaving;
-        let queued = if was_alone { 0 } else { self.unsent_broadcasts() };
-        Owed { leave_message: phase == Phase::Announcing, unsent: queued.max(lost.unsent), ..lost }
+        let unsent = lost.unsent.max(if was_alone { 0 } else { self.sendable_broadcasts() });
+        let unconfirmed = lost.unconfirmed.max(self.awaited_confirmations());
+        Owed { leave_message: phase == Phase::Announcing, unsent, unconfirmed, ..lost }
     }
 }

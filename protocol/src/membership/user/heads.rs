@@ -21,7 +21,7 @@ use crate::membership::io::received::Received;
 use crate::membership::peers::SUCCESSORS;
 use crate::membership::table::members::{Members, Record};
 use crate::message::{Message, MessageKind};
-use crate::node::{NodeId, Peer};
+use crate::node::{NodeId, NodeState, Peer};
 use crate::run_id::RunId;
 use crate::wire::PacketWriter;
 use crate::wire::catch_up::{CONFIRM, Head, Heads, LEFT, NO_FLAGS, RunKey, SAMPLE, decode, encode};
@@ -122,7 +122,9 @@ impl Membership {
 
         // No member can pull what has left the log.
         let gap = self.user.log.runs.get(&self.own_run()).and_then(|run| run.gap);
-        self.user.confirmed = self.user.confirmed.max(gap.map_or(0, |gap| gap.last));
+        if gap.is_some_and(|gap| gap.last >= self.user.last_large) {
+            self.user.last_large = 0;
+        }
         self.seek_confirmation(now);
         self.check_pace(now);
     }
@@ -134,7 +136,23 @@ impl Membership {
 
     /// Returns whether this node may be the only one that has its last broadcasts.
     fn has_unconfirmed_broadcasts(&self) -> bool {
-        self.user.confirmed < self.user.last_logged && self.all_catch_up() && self.has_alive_peers()
+        self.unconfirmed_broadcasts() > 0 && self.has_alive_peers()
+    }
+
+    pub(crate) fn unconfirmed_broadcasts(&self) -> usize {
+        let UserBroadcasts { confirmed, last_large, last_logged, .. } = self.user;
+        let last = if self.all_catch_up() { last_logged } else { last_large };
+        last.saturating_sub(confirmed) as usize
+    }
+
+    /// Asks again if the member that has just confirmed our broadcasts is gone, since it may have
+    /// been the only one that we could reach.
+    pub(crate) fn revoke_confirmation(&mut self, gone: usize, now: Instant) {
+        let confirmer = self.user.confirmer.take_if(|(by, _)| *by == self.members.at(gone).id);
+        if confirmer.is_some_and(|(_, at)| now < at + self.config.stream_timeout) {
+            self.user.confirmed = self.user.confirmed.saturating_sub(1);
+            self.seek_confirmation(now);
+        }
     }
 
     /// Announces our head if members must pull from us: a large broadcast, or any before we exit.
@@ -258,12 +276,18 @@ impl Membership {
         };
         // The sender needn't be live, since it may have left just after a large broadcast.
         let Some(sender) = self.members.get(heads.sender) else { return };
+        let stays = heads.flags & LEFT == 0 && sender.state() != NodeState::Left;
         let sender = Peer::of(&sender.node);
 
         let own = self.own_run();
-        let stays = heads.flags & LEFT == 0;
         if let Some(head) = heads.heads.iter().find(|head| stays && head.run == own) {
-            self.user.confirmed = self.user.confirmed.max(head.through.min(self.user.last_logged));
+            let through = head.through.min(self.user.last_logged);
+            if through > self.user.confirmed {
+                self.user.confirmed = through;
+                // A member that outlasts our leave counts as staying, whatever it does later.
+                let confirmer = sender.name.clone().filter(|_| !self.local.has_left());
+                self.user.confirmer = confirmer.map(|name| (name, now));
+            }
             self.user.pace.note_head(heads.sender, head.through);
         }
 

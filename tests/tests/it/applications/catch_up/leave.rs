@@ -30,13 +30,103 @@ async fn large_broadcasts_reach_a_joiner_and_survive_their_origins_leave() {
     }
 }
 
+fn assert_unconfirmed(left: Result<(), LeaveError>, case: impl Debug) {
+    let is_unconfirmed = matches!(left, Err(LeaveError::BroadcastsUnconfirmed { .. }));
+    assert!(is_unconfirmed, "{left:?}, {case:?}");
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_leave_fails_if_no_member_has_pulled_a_large_broadcast() {
+async fn a_leave_fails_until_a_member_has_confirmed_the_last_broadcast() {
+    for (len, is_quic) in [(SMALL, false), (2600, false), (SMALL, true)] {
+        let mut world = Setup { is_quic, ..STATELESS }.start().await;
+        world.cut_off(|number| number == 0);
+        world.write(0, len).await;
+        assert_unconfirmed(world.members[0].0.leave(10 * SECOND).await, (len, is_quic));
+
+        world.cluster.network().heal();
+        world.members[0].0.leave(30 * SECOND).await.unwrap();
+        world.members[0].0.shutdown().await;
+        world.away = Some(0);
+        world.converge().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_are_cut_off_together_do_not_confirm_each_others_broadcasts() {
+    // During the pause, the members confirm each other's broadcasts before either has left.
+    for pause in [Duration::ZERO, 6 * SECOND] {
+        let mut world = Setup { size: 5, ..STATELESS }.start().await;
+        world.cut_off(|number| number < 2);
+        for number in 0..2 {
+            world.write(number, 2600).await;
+        }
+        sleep(pause).await;
+        for left in join_all(world.members[..2].iter().map(|it| it.0.leave(10 * SECOND))).await {
+            assert_unconfirmed(left, pause);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_were_replaced_do_not_look_like_a_cluster_that_stops() {
+    let mut world = Setup { size: 2, ..STATELESS }.start().await;
+    for number in 1..4 {
+        world.members[number].0.leave(5 * SECOND).await.unwrap();
+        world.members[number].0.shutdown().await;
+        world.add_member(0).await;
+    }
+    world.cut_off(|number| number == 0);
+    world.write(0, SMALL).await;
+    assert_unconfirmed(world.members[0].0.leave(10 * SECOND).await, ());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_after_the_crash_of_all_peers_gives_that_cause() {
+    // The second broadcast has dropped out of the log by the time of the leave.
+    for wait in [120, 900] {
+        let mut world = STATELESS.start().await;
+        world.cut_off(|number| number == 0);
+        world.write(0, SMALL).await;
+        sleep(wait * SECOND).await;
+        assert_eq!(world.members[0].0.member_count(), 1);
+
+        let left = world.members[0].0.leave(10 * SECOND).await;
+        let text = left.clone().unwrap_err().to_string();
+        assert!(text.contains("crashed") && !text.contains("join"), "{text}");
+        assert_unconfirmed(left, wait);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_leave_fails_when_a_whole_cluster_stops() {
+    for (size, is_quic) in [(2, false), (3, false), (20, false), (6, true)] {
+        for (len, pause) in [(SMALL, Duration::ZERO), (2600, Duration::ZERO), (2600, SECOND)] {
+            let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
+            for number in 0..size {
+                world.write(number, len).await;
+            }
+            sleep(pause).await;
+            let stops = world.members.iter().map(async |(node, _)| {
+                let left = node.leave(20 * SECOND).await;
+                node.shutdown().await;
+                assert_eq!(left, Ok(()), "{size} members, {len} B, QUIC: {is_quic}, {pause:?}");
+            });
+            join_all(stops).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_leaves_each_keep_their_timeout() {
     let mut world = STATELESS.start().await;
     world.cut_off(|number| number == 0);
-    world.write(0, 2600).await;
-    let left = world.members[0].0.leave(5 * SECOND).await;
-    assert!(matches!(left, Err(LeaveError::BroadcastsUnsent { unsent: 1, .. })), "{left:?}");
+    world.write(0, SMALL).await;
+    let began = Instant::now();
+    let leaves = [20, 10, 15].map(async |seconds| {
+        assert_unconfirmed(world.members[0].0.leave(seconds * SECOND).await, seconds);
+        assert_eq!(began.elapsed().as_secs(), u64::from(seconds));
+    });
+    join_all(leaves).await;
 }
 
 #[tokio::test(start_paused = true)]
