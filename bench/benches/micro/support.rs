@@ -44,7 +44,7 @@ pub(crate) fn machine(format: WireFormat, members: usize, now: Instant) -> Membe
     let mut machine =
         Membership::new(config, id, addr, meta, 1, now, Box::new(())).expect("the settings");
     let nodes: Vec<_> = (0..members).map(node).collect();
-    machine.testing_adopt(&nodes, now);
+    machine.testing_adopt(&nodes, |_| 1, now);
     drain(&mut machine);
     machine
 }

@@ -178,12 +178,11 @@ impl<T: Transport> Memberlist<T> {
 
     async fn check_settled(&self, waited: Duration) -> Result<(), WaitError> {
         let check = |machine: &mut Membership, now| {
-            let is_settled = machine.check_settled(now) && !machine.lacks_member_states();
-            (is_settled, machine.has_stalled_member_states(now))
+            (machine.check_settled(now), machine.are_missing_states_stalled(now))
         };
         match self.commands().call(check).await? {
-            (true, _) => Ok(()),
-            (_, true) if self.member_count() > 1 => Err(WaitError::StateMissing { waited }),
+            (true, None) => Ok(()),
+            (_, Some(true)) if self.member_count() > 1 => Err(WaitError::StateMissing { waited }),
             _ => Err(WaitError::Unsettled { found: self.member_count(), waited }),
         }
     }

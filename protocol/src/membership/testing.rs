@@ -74,25 +74,16 @@ impl Membership {
         self.merge_record(record, now);
     }
 
-    /// Adds these nodes as alive members at incarnation 1, as in a converged cluster, without
-    /// sending anything.
+    /// Adds these nodes as alive members as in a converged cluster, without sending anything.
+    /// `at` returns the incarnation for each index.
     ///
     /// None of them may be in the table yet, except for this node.
-    pub fn testing_adopt(&mut self, nodes: &[Arc<Node>], now: Instant) {
-        self.adopt(nodes.iter().map(|node| (node, 1)), now);
-    }
-
-    /// Same as [`testing_adopt`](Self::testing_adopt), with an incarnation for each node.
-    pub fn testing_adopt_at(&mut self, nodes: &[(Arc<Node>, u32)], now: Instant) {
-        self.adopt(nodes.iter().map(|(node, at)| (node, *at)), now);
-    }
-
-    fn adopt<'a>(&mut self, nodes: impl Iterator<Item = (&'a Arc<Node>, u32)>, now: Instant) {
-        let (count, _) = nodes.size_hint();
+    pub fn testing_adopt(&mut self, nodes: &[Arc<Node>], at: impl Fn(usize) -> u32, now: Instant) {
         let own = self.local.id().clone();
-        let others = nodes.filter(|(node, _)| node.id != own);
-        let record = |(node, at)| Record::new(Arc::clone(node), at, NodeState::Alive, now);
-        self.members.extend(count, others.map(record), &mut self.rng);
+        let others = nodes.iter().enumerate().filter(|(_, node)| node.id != own);
+        let record =
+            |(index, node)| Record::new(Arc::clone(node), at(index), NodeState::Alive, now);
+        self.members.extend(nodes.len(), others.map(record), &mut self.rng);
         // The view is converged, so no member has to confirm it.
         self.testing_mark_confirmed();
     }
@@ -145,11 +136,6 @@ impl Membership {
         while let Some(id) = self.timers.pop_due_suspicion(now) {
             self.suspicion_expired(&id, now);
         }
-    }
-
-    /// Returns this node's incarnation.
-    pub fn testing_incarnation(&self) -> u32 {
-        self.local.incarnation()
     }
 
     /// Sets this node's incarnation.

@@ -185,7 +185,7 @@ impl ActualState {
     pub(crate) fn announced(&mut self, process: &Process) {
         let Some(machine) = process.machine() else { return };
         let subject = &mut self.subjects[process.id as usize];
-        let incarnation = machine.testing_incarnation();
+        let incarnation = machine.own().incarnation;
         if incarnation != subject.incarnation {
             subject.incarnation = incarnation;
             subject.highest_incarnation = subject.highest_incarnation.max(incarnation);

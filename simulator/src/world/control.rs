@@ -59,7 +59,7 @@ impl<W: Watch> World<W> {
                 return;
             }
             if let Some(machine) = process.machine.as_mut() {
-                machine.testing_adopt(&nodes, now);
+                machine.testing_adopt(&nodes, |_| 1, now);
                 machine.testing_clear();
             }
         }

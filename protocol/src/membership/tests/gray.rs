@@ -515,7 +515,7 @@ fn a_process_that_returns_to_a_snapshot_begins_a_new_run() {
     }
     converge(&mut net, secs(5));
     net.restore(3, 1);
-    net.call(3, |machine, now| machine.testing_adopt(&nodes, now));
+    net.call(3, |machine, now| machine.testing_adopt(&nodes, |_| 1, now));
     write(&mut net, "first");
     assert_eq!(net.hosts[3].machine.own().run_id(), nodes[3].run_id());
     converge(&mut net, secs(5));

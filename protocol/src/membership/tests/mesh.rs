@@ -27,7 +27,7 @@ fn member_of(i: usize, n: usize, now: Instant) -> Membership {
     let app = Box::new(Connected);
     let mut machine =
         Membership::new(quiet(), id(i), addr(i), Bytes::new(), i as u64, now, app).unwrap();
-    machine.testing_adopt(&nodes, now);
+    machine.testing_adopt(&nodes, |_| 1, now);
     machine
 }
 

@@ -183,7 +183,7 @@ fn broadcasts_of_the_application_go_to_other_zones() {
         let app = Box::new(Supplier(vec![Bytes::from_static(b"news")]));
         let mut machine =
             Membership::new(config, id(0), addr(0), Bytes::new(), 1, now, app).unwrap();
-        machine.testing_adopt(&nodes, now);
+        machine.testing_adopt(&nodes, |_| 1, now);
         machine.testing_clear();
         if is_received {
             machine.note_user_message(b"news");

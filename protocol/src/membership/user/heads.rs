@@ -131,14 +131,11 @@ impl Membership {
 
     /// Returns whether broadcasts could be lost if this node stopped now.
     pub(crate) fn is_handing_over(&self, now: Instant) -> bool {
-        self.has_unconfirmed_broadcasts() || Some(now) < self.user.announcements.offered_until
+        let is_only_holder = self.unconfirmed_broadcasts() > 0 && self.has_alive_peers();
+        is_only_holder || Some(now) < self.user.announcements.offered_until
     }
 
-    /// Returns whether this node may be the only one that has its last broadcasts.
-    fn has_unconfirmed_broadcasts(&self) -> bool {
-        self.unconfirmed_broadcasts() > 0 && self.has_alive_peers()
-    }
-
+    /// Returns how many of our last broadcasts this node may be the only one to have.
     pub(crate) fn unconfirmed_broadcasts(&self) -> usize {
         let UserBroadcasts { confirmed, last_large, last_logged, .. } = self.user;
         let last = if self.all_catch_up() { last_logged } else { last_large };
@@ -157,7 +154,7 @@ impl Membership {
 
     /// Announces our head if members must pull from us: a large broadcast, or any before we exit.
     pub(crate) fn seek_confirmation(&mut self, now: Instant) {
-        let is_leaving = self.local.has_left() && self.has_unconfirmed_broadcasts();
+        let is_leaving = self.local.has_left() && self.unconfirmed_broadcasts() > 0;
         if is_leaving || self.user.confirmed < self.user.last_large {
             let to = self.round_receivers(true, now);
             self.announce_own(to, now);

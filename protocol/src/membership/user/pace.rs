@@ -60,8 +60,7 @@ impl Pace {
 
 impl Membership {
     /// Returns whether a broadcast must wait because most of the members that we asked are behind.
-    #[doc(hidden)]
-    pub fn awaits_receivers(&self, priority: Priority, now: Instant) -> bool {
+    pub(crate) fn awaits_receivers(&self, priority: Priority, now: Instant) -> bool {
         let pace = &self.user.pace;
         let used = &pace.used[usize::from(priority == Priority::High)];
         let is_late = pace.began.is_some_and(|began| began + self.config.probe_timeout <= now);

@@ -99,7 +99,8 @@ fn views(case: &Case, seed: u64, now: Instant) -> ([Membership; 2], u64) {
         second.extend(in_second.map(|incarnation| (Arc::clone(node), incarnation)));
     }
     for (machine, known) in machines.iter_mut().zip([first, second]) {
-        machine.testing_adopt_at(&known, now);
+        let (nodes, incarnations): (Vec<_>, Vec<_>) = known.into_iter().unzip();
+        machine.testing_adopt(&nodes, |index| incarnations[index], now);
         machine.testing_clear();
     }
     (machines, records)

@@ -351,7 +351,7 @@ fn describe(inputs: &Inputs, machine: &mut Membership, now: Instant) -> Result<V
         "events": events,
         "queued": broadcasts.len(),
         "broadcasts": broadcasts,
-        "counter": machine.testing_incarnation(),
+        "counter": machine.own().incarnation,
         "health_score": machine.health_score(),
         "dropped": dropped,
     });
