@@ -162,7 +162,7 @@ impl Membership {
         self.gossip.eager.timer = None;
         let (updates, user) = self.fresh_below();
         // Skip user broadcasts if they have their own rounds (see `user::rounds`).
-        let has_user_broadcasts = !self.has_user_rounds() && self.user.has_fresh(user);
+        let has_user_broadcasts = !self.route().has_rounds() && self.user.has_fresh(user);
         let has_updates = self.gossip.updates.has_fresh(updates, |update| !update.waits_for_tick);
         if !has_updates && !has_user_broadcasts {
             return;

@@ -15,6 +15,7 @@ use super::UserBroadcasts;
 use super::log::{ENDED_AGE, MAX_AGE, Run, run_key};
 use super::pulls::MAX_WANTS;
 use super::rounds::MAX_DELAY;
+use super::route::Route;
 use crate::membership::Membership;
 use crate::membership::io::outgoing::Outgoing;
 use crate::membership::io::received::Received;
@@ -71,23 +72,23 @@ pub(super) fn is_served(members: &Members, run: &Run, now: Instant) -> bool {
 }
 
 impl Membership {
-    /// Returns whether every live member, including this one, pulls the broadcasts that it misses.
-    pub(crate) fn all_catch_up(&self) -> bool {
-        self.members.without_catch_up() == 0
-    }
-
     /// Returns a live member that keeps this node from sending broadcasts above one packet.
     #[doc(hidden)]
     pub fn member_without_catch_up(&self) -> Option<&NodeId> {
         let lacks = |record: &&Record| record.state().is_live() && !record.catches_up();
-        self.members.iter().filter(|_| self.logs_own_broadcasts()).find(lacks).map(|it| &it.id)
+        self.members
+            .iter()
+            .filter(|_| self.route() == Route::PartlyLogged)
+            .find(lacks)
+            .map(|it| &it.id)
     }
 
-    /// Returns whether catch-up replaces the repair of the application's state after an outage.
-    pub(crate) fn relies_on_catch_up(&self, now: Instant) -> bool {
+    /// Returns whether logged broadcasts are frequent, and the only ones. Catch-up then replaces the
+    /// repair of the application's state after an outage.
+    pub(crate) fn has_only_logged_changes(&self, now: Instant) -> bool {
         self.user.log.has_recent(FREQUENT_COUNT, FREQUENT_WITHIN, now)
             && self.user.unlogged_at.is_none_or(|at| at + MAX_AGE <= now)
-            && self.all_catch_up()
+            && self.route().all_pull()
     }
 
     /// Brings the heads up to date. They leave out broadcasts that gossip may still deliver.
@@ -138,7 +139,7 @@ impl Membership {
     /// Returns how many of our last broadcasts this node may be the only one to have.
     pub(crate) fn unconfirmed_broadcasts(&self) -> usize {
         let UserBroadcasts { confirmed, last_large, last_logged, .. } = self.user;
-        let last = if self.all_catch_up() { last_logged } else { last_large };
+        let last = if self.route().all_pull() { last_logged } else { last_large };
         last.saturating_sub(confirmed) as usize
     }
 

@@ -12,10 +12,8 @@ use std::time::{Duration, Instant};
 
 use siphasher::sip::SipHasher13;
 
-use crate::membership::gossip::encoded::Encoded;
-use crate::message::{Broadcast, BroadcastKind, Message, NameHash};
+use crate::message::{Broadcast, BroadcastKind, NameHash};
 use crate::node::NodeId;
-use crate::wire::Dialect;
 use crate::wire::catch_up::{Head, MAX_ITEMS, RunKey};
 
 pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
@@ -23,7 +21,7 @@ pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
 pub(super) const ENDED_AGE: Duration = Duration::from_secs(3600);
 /// The shelves for the other members' broadcasts, and for our own.
 pub(super) const OTHERS: usize = 0;
-const OWN: usize = 1;
+pub(super) const OWN: usize = 1;
 /// The limit of each shelf.
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that an entry takes in addition to its payload.
@@ -204,25 +202,6 @@ impl Log {
         self.advance(run, 0);
         self.trim(shelf, now);
         is_current
-    }
-
-    /// Gives one of our queued broadcasts its number, logs it, and returns its new encoding.
-    pub(super) fn add_own(
-        &mut self,
-        (own, epoch, sequence): (&NodeId, u32, u64),
-        kind: BroadcastKind,
-        queued: &Encoded,
-        now: Instant,
-    ) -> Encoded {
-        let mut bytes = Vec::new();
-        Dialect::Native.decode(queued.any(), |message| {
-            if let Ok(Message::Broadcast(broadcast)) = message {
-                let broadcast = Broadcast { epoch, sequence, kind, ..broadcast };
-                self.insert((own, OWN), &broadcast, now, now);
-                Dialect::Native.encode(&Message::Broadcast(broadcast), &mut bytes);
-            }
-        });
-        Encoded::new(Dialect::Native, &bytes)
     }
 
     /// Raises `through` to at least `to`, and past the entries that follow without a gap.

@@ -73,11 +73,6 @@ pub(super) struct Pulls {
 }
 
 impl Pulls {
-    /// Returns `false` while our pulls keep failing. If streams are blocked, other members' do too.
-    pub(super) fn is_working(&self) -> bool {
-        self.failures < 2
-    }
-
     fn may_pull(&self) -> bool {
         !self.wants.is_empty() && self.running.len() < MAX_PULLS
     }

@@ -45,9 +45,7 @@ impl Membership {
         let next = Broadcast { hops: hops + 1, ..*broadcast };
         let encoded = self.io.encode(&Message::Broadcast(next));
         self.user.window.note_received();
-        let kind = broadcast.kind;
-        let from = Some(from);
-        let queued = Queued { at: now, sent_at: None, from, kind, sequence: 0, alone: false };
+        let queued = Queued::new(Some(from), broadcast.kind, now);
         self.queue_user(encoded, Relation::Unique, priority, queued);
     }
 

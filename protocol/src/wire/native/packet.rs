@@ -83,10 +83,6 @@ pub fn read_packet(packet: &[u8]) -> Result<PacketMessages<'_>, PacketError> {
     Ok(PacketMessages { rest, extended: false })
 }
 
-pub(crate) fn read_part(part: &[u8]) -> Result<Message<'_>, PacketError> {
-    PacketMessages { rest: part, extended: false }.next().unwrap_or(Err(PacketError::Truncated))
-}
-
 /// Validates the header and checksum, and returns the flags and the remaining bytes.
 fn read_header(packet: &[u8]) -> Result<(u8, &[u8]), PacketError> {
     let first = *packet.first().ok_or(PacketError::Truncated)?;

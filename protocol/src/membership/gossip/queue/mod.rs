@@ -458,7 +458,7 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
 
     fn count_transmissions(&mut self, at: u32, times: u32) {
         let item = &mut self.items[at as usize];
-        if item.transmits == 0 {
+        if item.transmits == 0 && times > 0 {
             self.fresh = (self.fresh.0 - 1, self.fresh.1 - item.encoded.len());
         }
         item.transmits += times;

@@ -204,10 +204,6 @@ proptest! {
     fn every_message_can_be_encoded_and_decoded(sample in sample()) {
         let (message, mut read) = (sample.message(), 0);
         let bytes = part(&message);
-        FORMAT.decode(&bytes, |decoded| {
-            prop_assert_eq!(decoded, Ok(kept(&message)));
-            Ok(())
-        })?;
         let mut reader = PacketReader::default();
         reader.read(WireFormat::Hashicorp, &bytes).unwrap().for_each(|decoded| {
             assert_eq!(decoded, Ok(kept(&message)));

@@ -1,0 +1,55 @@
+//! Chooses how broadcasts travel from this node.
+
+use crate::membership::Membership;
+use crate::wire::WireFormat;
+
+/// How this node sends `Unique` and `Named` broadcasts.
+///
+/// The first route whose condition holds applies, so each one can rely on more than those before
+/// it. Other broadcasts are never logged, and travel as on the `Unlogged` route at best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Route {
+    /// Gossip is off or the broadcast budget is 0. Broadcasts only use the space that updates leave
+    /// in other packets.
+    Piggyback,
+    /// The wire format isn't native, so members can get a broadcast without its number. Broadcasts
+    /// go out in [rounds](super::rounds), and are [repeated](super::repeats).
+    Unlogged,
+    /// A live member can't [pull](super::pulls). The others log broadcasts, but they are still
+    /// repeated, and must fit a packet.
+    PartlyLogged,
+    /// Our pulls keep failing, or the mesh is in its first join burst. Broadcasts may exceed a
+    /// packet, but small ones are still repeated.
+    Repeated,
+    /// Catch-up recovers losses, so each broadcast gets just one round.
+    Round,
+}
+
+impl Route {
+    pub(crate) fn has_rounds(self) -> bool {
+        self > Self::Piggyback
+    }
+
+    /// Returns whether every live member pulls the broadcasts that it misses.
+    pub(crate) fn all_pull(self) -> bool {
+        self > Self::PartlyLogged
+    }
+}
+
+impl Membership {
+    pub(crate) fn route(&self) -> Route {
+        // If streams are blocked for us, they probably are for other members too.
+        let are_pulls_failing = self.user.pulls.failures >= 2;
+        if !self.config.gossips() || self.config.user_broadcast_bytes_per_second == 0 {
+            Route::Piggyback
+        } else if self.config.wire_format != WireFormat::Native {
+            Route::Unlogged
+        } else if self.members.without_catch_up() > 0 {
+            Route::PartlyLogged
+        } else if are_pulls_failing || self.topology.is_forming(self.members.live()) {
+            Route::Repeated
+        } else {
+            Route::Round
+        }
+    }
+}
