@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use memberlist_protocol::message::{
-    Ack, Alive, Broadcast, BroadcastKind, CrashCheck, CrashStep, Dead, Early, IndirectPing,
-    Message, Nack, Ping, PingSource, Suspect, View,
+    Ack, Alive, Broadcast, BroadcastKind, CrashCheck, CrashStep, Dead, Early, Fragment,
+    IndirectPing, Message, Nack, Ping, PingSource, Suspect, View,
 };
 use memberlist_protocol::wire::stream::{RemoteRecord, SnapshotRecord};
 use memberlist_protocol::{Extensions, Node, NodeId, NodeState, Versions};
@@ -49,6 +49,7 @@ pub fn messages() -> Vec<Message<'static>> {
         priority: 1,
         payload: b"x",
         kind,
+        fanout: 5,
     };
     vec![
         Message::Ping(PING),
@@ -63,6 +64,7 @@ pub fn messages() -> Vec<Message<'static>> {
         Message::ProvenDead(dead),
         Message::User(COMPRESSIBLE),
         Message::Broadcast(broadcast),
+        Message::Fragment(Fragment { index: 0, count: 2, part: broadcast }),
         Message::View(View { digest: 5, node: "a", ask: true }),
         Message::Sync(&[4; 9]),
         Message::Heads(b"\x01a\x01\x01RUN KEY.\x03"),

@@ -46,6 +46,8 @@ enum Operation {
     Request,
     /// A change of member state among 10 members, per reader
     State,
+    /// A broadcast among 20 members, per member
+    Broadcast,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -65,10 +67,13 @@ async fn measure(args: Args) -> Result<f64> {
     match args.operation {
         Operation::Message if args.limit => limit::round_trips(workload, 1).await,
         Operation::Request if args.limit => limit::round_trips(workload, bytes).await,
-        Operation::State if args.limit => Err("--limit supports only messages and requests".into()),
+        Operation::State | Operation::Broadcast if args.limit => {
+            Err("--limit supports only messages and requests".into())
+        }
         Operation::Message => nodes::messages(workload, args.transport).await,
         Operation::Request => nodes::requests(workload, args.transport).await,
         Operation::State => nodes::state_changes(workload, args.transport).await,
+        Operation::Broadcast => nodes::broadcasts(workload, args.transport).await,
     }
 }
 

@@ -19,6 +19,11 @@ const READERS: usize = 9;
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The pause after a change of state, so that the work it causes ends before the next one.
 const CHANGE_PAUSE: Duration = Duration::from_millis(50);
+const BROADCASTERS: usize = 20;
+/// The time until a mesh has its partners, and members use the trees.
+const TREE_SETTLE_TIME: Duration = Duration::from_secs(12);
+/// Exceeds the spacing of rounds, so that broadcasts don't share packets.
+const BROADCAST_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Transport {
@@ -59,11 +64,15 @@ fn tls() -> memberlist::quic::TlsConfig {
     TLS.clone()
 }
 
-/// Starts a node that discards messages and echoes requests.
-async fn start(name: &str, transport: Transport) -> Result<Memberlist<AnyTransport>> {
+fn config(name: &str) -> Result<Config> {
     let mut config = Config::lan(name);
     config.encryption = Some(Encryption::new(Keyring::new(SecretKey::from_bytes(&KEY[..16])?)));
-    let (builder, mut messages) = Builder::new(config).messages();
+    Ok(config)
+}
+
+/// Starts a node that discards messages and echoes requests.
+async fn start(name: &str, transport: Transport) -> Result<Memberlist<AnyTransport>> {
+    let (builder, mut messages) = Builder::new(config(name)?).messages();
     let (builder, mut requests) = builder.requests();
 
     tokio::spawn(async move { while messages.next().await.is_some() {} });
@@ -120,4 +129,29 @@ pub(crate) async fn state_changes(workload: Workload, transport: Transport) -> R
         Ok(())
     };
     Ok(workload.time(change).await? / READERS as f64)
+}
+
+/// Lets the members broadcast in turn. Returns the CPU time per member, which includes the probes.
+pub(crate) async fn broadcasts(workload: Workload, transport: Transport) -> Result<f64> {
+    let mut members: Vec<(Memberlist<AnyTransport>, _)> = Vec::new();
+    for number in 0..BROADCASTERS {
+        let (builder, messages) = Builder::new(config(&format!("member-{number}"))?).messages();
+        let node = builder.start(transport.bind()?).await?;
+        if let Some((seed, _)) = members.first() {
+            node.join(seed.addr()).await?;
+        }
+        members.push((node, messages));
+    }
+    sleep(TREE_SETTLE_TIME).await;
+
+    let broadcast = async move |payload: Bytes| {
+        members.rotate_left(1);
+        members[0].0.broadcast(payload).await?;
+        for (_, messages) in &mut members[1..] {
+            timeout(TIMEOUT, messages.next()).await?.ok_or("a member has stopped")?;
+        }
+        sleep(BROADCAST_PAUSE).await;
+        Ok(())
+    };
+    Ok(workload.time(broadcast).await? / BROADCASTERS as f64)
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::message::MessageKind;
 use crate::node::Node;
 use crate::wire::Dialect;
 
@@ -100,6 +101,12 @@ impl Encoded {
             Some(Part::Encoded(bytes)) => bytes,
             _ => &[],
         }
+    }
+
+    /// Tells a queued fragment from a whole broadcast.
+    pub(crate) fn broadcast_kind(&self) -> MessageKind {
+        let is_fragment = self.any().first() == Some(&MessageKind::Fragment.number());
+        if is_fragment { MessageKind::Fragment } else { MessageKind::Broadcast }
     }
 
     /// Returns the length of the longer encoding.

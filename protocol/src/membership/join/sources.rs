@@ -209,8 +209,8 @@ impl Membership {
 
 /// Returns whether a message requires a known sender.
 pub(crate) fn is_update(message: &Message<'_>) -> bool {
-    use MessageKind::{Alive, Broadcast, Dead, Heads, MemberState, Suspect};
-    matches!(message.kind(), Alive | Broadcast | Dead | Heads | MemberState | Suspect)
+    use MessageKind::{Alive, Broadcast, Dead, Fragment, Heads, MemberState, Suspect};
+    matches!(message.kind(), Alive | Broadcast | Dead | Fragment | Heads | MemberState | Suspect)
 }
 
 #[cfg(test)]

@@ -478,6 +478,7 @@ fn a_broadcast_that_fits_no_packet_is_delivered_but_not_queued() {
         priority: 0,
         payload: &payload,
         kind: crate::message::BroadcastKind::Unlogged,
+        fanout: 0,
     };
     one.receive(1, &[Message::Broadcast(broadcast)]);
     assert_eq!(one.event_names(), ["user message"]);

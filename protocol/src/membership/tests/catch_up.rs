@@ -33,7 +33,16 @@ pub(super) fn with_members(mut one: SingleNode) -> SingleNode {
 
 pub(super) fn broadcast(sequence: u64, kind: BroadcastKind, payload: &[u8]) -> Message<'_> {
     let (origin, epoch) = ("n1", 1);
-    Message::Broadcast(Broadcast { origin, epoch, sequence, hops: 0, priority: 1, payload, kind })
+    Message::Broadcast(Broadcast {
+        origin,
+        epoch,
+        sequence,
+        hops: 0,
+        priority: 1,
+        payload,
+        kind,
+        fanout: 0,
+    })
 }
 
 pub(super) fn heads_of(sender: &str) -> Vec<u8> {
@@ -245,7 +254,7 @@ fn a_value_from_an_earlier_run_does_not_follow_its_replacement() {
 
 /// An application with this much room for messages.
 #[derive(Clone, Default)]
-struct Inbox(Arc<AtomicUsize>);
+pub(super) struct Inbox(pub(super) Arc<AtomicUsize>);
 
 impl Application for Inbox {
     fn message_room(&self) -> usize {

@@ -191,8 +191,16 @@ fn the_oldest_broadcasts_of_all_origins_are_served_and_delivered_first() {
     for number in 0..9 {
         let (origin, sequence) = (name(1 + number % 3), 1 + number as u64 / 3);
         let (origin, payload) = (origin.as_str(), &[number as u8][..]);
-        let message =
-            Broadcast { origin, epoch: 1, sequence, hops: 0, priority: 1, payload, kind: UNIQUE };
+        let message = Broadcast {
+            origin,
+            epoch: 1,
+            sequence,
+            hops: 0,
+            priority: 1,
+            payload,
+            kind: UNIQUE,
+            fanout: 0,
+        };
         server.receive(1, &[Message::Broadcast(message)]);
         server.advance(secs(1));
     }
@@ -270,6 +278,7 @@ fn old_heads_are_shown_a_few_at_a_time_until_each_has_had_its_turn() {
             priority: 1,
             payload: b"",
             kind: UNIQUE,
+            fanout: 0,
         };
         one.receive(1, &[Message::Broadcast(message)]);
     }

@@ -102,6 +102,7 @@ impl Membership {
         // Our own run outlasts a leave, because a rejoin continues its numbers.
         let epoch = self.user.epoch;
         self.user.log.expire(|run| run.epoch == epoch || is_running(&self.members, run), now);
+        self.user.fragments.retain(|_, (since, _)| now < *since + super::fragments::MAX_AGE);
         self.continue_catch_up(now);
 
         let UserBroadcasts { log, announcements, .. } = &mut self.user;

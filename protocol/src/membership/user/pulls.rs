@@ -319,7 +319,8 @@ impl Membership {
         let catch_up::PulledEntry { sequence, kind, age, payload } = part.entries[index];
         let origin = NodeId::new(part.origin).ok().filter(|_| kind != BroadcastKind::Unlogged);
         let (Some(origin), epoch) = (&origin, part.epoch) else { return };
-        let broadcast = Broadcast { origin, epoch, sequence, hops: 0, priority: 0, payload, kind };
+        let broadcast =
+            Broadcast { origin, epoch, sequence, hops: 0, priority: 0, payload, kind, fanout: 0 };
         if self.take_broadcast(peer.addr, origin, &broadcast, ago(age, now), now) {
             self.stats.broadcasts_pulled += 1;
             // It won't travel in packets from here, so show it to others at once.

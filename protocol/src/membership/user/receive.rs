@@ -13,7 +13,7 @@ use std::time::Instant;
 use super::log::OTHERS;
 use super::queue::{Priority, Queued};
 use crate::membership::{Membership, Relation};
-use crate::message::{Broadcast, BroadcastKind, Message};
+use crate::message::{Broadcast, BroadcastKind, Fragment, Message};
 use crate::node::NodeId;
 use crate::stats::DropReason;
 
@@ -22,18 +22,21 @@ use crate::stats::DropReason;
 const MAX_HOPS: u8 = 32;
 
 impl Membership {
+    /// Handles a whole broadcast or a fragment, which `message` tells apart.
     pub(crate) fn handle_broadcast(
         &mut self,
         from: SocketAddr,
         broadcast: &Broadcast<'_>,
+        message: &Message<'_>,
         now: Instant,
     ) {
-        let Broadcast { origin, hops, .. } = *broadcast;
+        let Broadcast { origin, hops, fanout, .. } = *broadcast;
         let Ok(id) = NodeId::new(origin) else { return self.count_drop(DropReason::BadName) };
-        if !self.take_broadcast(from, &id, broadcast, now, now) {
-            return;
-        }
-        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 {
+        let is_new = match message {
+            Message::Fragment(fragment) => self.take_fragment(from, &id, fragment, now),
+            _ => self.take_broadcast(from, &id, broadcast, now, now),
+        };
+        if !is_new || hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 {
             return;
         }
 
@@ -42,10 +45,14 @@ impl Membership {
             1 => Priority::Normal,
             _ => Priority::Low,
         };
-        let next = Broadcast { hops: hops + 1, ..*broadcast };
-        let encoded = self.io.encode(&Message::Broadcast(next));
+        let part = Broadcast { hops: hops + 1, ..*broadcast };
+        let encoded = self.io.encode(&match *message {
+            Message::Fragment(fragment) => Message::Fragment(Fragment { part, ..fragment }),
+            _ => Message::Broadcast(part),
+        });
         self.user.window.note_received();
-        let queued = Queued::new(Some(from), broadcast.kind, now);
+        let mut queued = Queued::new(Some(from), broadcast.kind, now);
+        queued.tree = (fanout > 0).then_some((id, fanout));
         self.queue_user(encoded, Relation::Unique, priority, queued);
     }
 

@@ -21,8 +21,13 @@ pub(crate) enum Route {
     /// Our pulls keep failing, or the mesh is in its first join burst. Broadcasts may exceed a
     /// packet, but small ones are still repeated.
     Repeated,
-    /// Catch-up recovers losses, so each broadcast gets just one round.
+    /// A live member doesn't forward along trees, or we don't [trust](Membership::trusts_trees)
+    /// them. Catch-up recovers losses, so each broadcast gets just one round.
     Round,
+    /// Our broadcasts follow our tree, in [fragments](super::fragments) if necessary. Those that
+    /// follow another origin's tree only go to our children. On the two routes before this one,
+    /// they get a round as well.
+    Tree,
 }
 
 impl Route {
@@ -44,12 +49,14 @@ impl Membership {
             Route::Piggyback
         } else if self.config.wire_format != WireFormat::Native {
             Route::Unlogged
-        } else if self.members.without_catch_up() > 0 {
+        } else if self.members.lacking.catch_up > 0 {
             Route::PartlyLogged
         } else if are_pulls_failing || self.topology.is_forming(self.members.live()) {
             Route::Repeated
-        } else {
+        } else if self.members.lacking.trees > 0 || !self.trusts_trees() {
             Route::Round
+        } else {
+            Route::Tree
         }
     }
 }

@@ -127,8 +127,15 @@ fn updates_have_exact_bytes() {
         priority: 2,
         payload: b"hi",
         kind: crate::message::BroadcastKind::Unlogged,
+        fanout: 0,
     };
     check(Message::Broadcast(broadcast), "09 15 fc00000100 fd0000000001000000 03 02 0162 026869");
+
+    let kind = crate::message::BroadcastKind::Unique;
+    let part = Broadcast { epoch: 1, sequence: 2, kind, fanout: 5, ..broadcast };
+    check(Message::Broadcast(part), "09 0b 01 02 03 02 0162 026869 01 05");
+    let fragment = crate::message::Fragment { index: 6, count: 7, part };
+    check(Message::Fragment(fragment), "19 0d 06 07 01 02 03 02 0162 026869 01 05");
 }
 
 #[test]

@@ -65,6 +65,7 @@ impl Sample {
                 sequence: u64::from(self.number) << 16,
                 hops: self.versions.len() as u8,
                 priority: u8::from(self.flag),
+                fanout: u8::from(self.flag),
                 kind: if self.flag {
                     BroadcastKind::Named([7; 5])
                 } else {

@@ -2,6 +2,7 @@
 
 mod leave;
 mod load;
+mod trees;
 mod world;
 
 use std::collections::BTreeSet;
@@ -406,11 +407,13 @@ async fn constant_replacements_cause_no_duplicates_of_other_broadcasts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_passes_lost_members_without_a_pull() {
+async fn a_burst_in_rounds_passes_lost_members_without_a_pull() {
     let mut world = Setup { size: 0, ..STATELESS }.start().await;
     for number in 0..20 {
-        // With one random receiver, members depend on their predecessors.
+        // Without delta sync, there are no trees. With one random receiver in a round, members
+        // depend on their predecessors.
         let change = |config: &mut Config| {
+            config.protocol.delta_sync = false;
             config.protocol.zone.clear();
             config.protocol.gossip_nodes = 1;
         };
