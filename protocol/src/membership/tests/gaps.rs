@@ -110,6 +110,17 @@ fn an_origin_that_says_to_wait_is_asked_until_it_responds() {
 }
 
 #[test]
+fn an_origin_that_does_not_show_its_broadcasts_yet_is_asked_again() {
+    let mut one = node_with_gap(ms(300));
+    let pull = only_request(&mut one);
+    let nothing = catch_up::encode(&Vec::<PulledRun<'_>>::new());
+    answer(&mut one, &pull, StreamResponse::CatchUp(nothing.into()));
+
+    let pull = only_request(&mut one);
+    assert!(matches!(pull.kind, StreamRequestKind::CatchUp { .. }) && pull.to.name == Some(id(1)));
+}
+
+#[test]
 fn a_silent_origin_is_given_up_after_the_stream_timeout() {
     let mut one = node_with_gap(secs(10));
     let pull = only_request(&mut one);

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use super::UserBroadcasts;
 use super::gaps::{Fetch, Gaps};
-use super::log::{Gap, MAX_AGE, ago, run_key};
+use super::heads::is_running;
+use super::log::{Gap, MAX_AGE, Run, ago, run_key};
 use super::queue::MAX_BROADCAST_BYTES;
 use super::serve::{OVERHEAD_BYTES, oldest_first};
 use crate::field_error::BodyError;
@@ -239,7 +240,12 @@ impl Membership {
         if let Some(mut gaps) = want.gaps.take_if(|_| pulled.is_some() || is_silent) {
             // The response has dealt with the runs that it lists.
             let listed = || pulled.iter().flatten().map(|part| run_key(part.origin, part.epoch));
-            gaps.ends.retain(|end| listed().all(|run| run != end.run));
+            // An origin only omits its run while the broadcasts are new, so we ask it again.
+            let is_origin = |run: &Run| {
+                want.peer.name.as_ref() == Some(&run.origin) && is_running(&self.members, run)
+            };
+            let is_new = |key| !is_silent && self.user.log.runs.get(&key).is_some_and(is_origin);
+            gaps.ends.retain(|end| listed().all(|run| run != end.run) && !is_new(end.run));
             self.fetch_state(gaps, now);
         }
 
