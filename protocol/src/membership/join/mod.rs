@@ -24,7 +24,6 @@ pub(crate) mod sources;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Instant;
 
 use self::backoff::{DeferredJoin, JoinBurst};
 use self::recent::RecentJoiners;
@@ -44,8 +43,6 @@ pub(crate) struct Joins {
     sources: Sources,
     rediscovery: Rediscovery,
     reconnect_timer: Option<TimerKey>,
-    /// When a member last joined, or returned.
-    pub(crate) last_arrival: Option<Instant>,
     /// Whether the last other member to go has left or died.
     pub(crate) last_departure: Option<NodeState>,
 }
@@ -58,7 +55,7 @@ impl Joins {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     use super::*;
     use crate::config::Config;

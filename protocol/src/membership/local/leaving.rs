@@ -16,8 +16,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use crate::membership::io::outgoing::Outgoing;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::user::log::MAX_AGE;
 use crate::membership::{Event, Membership, OperationId, StreamResponse};
 use crate::node::{NodeState, Peer};
 
@@ -74,6 +76,8 @@ pub(crate) struct Leaving {
     lost: Owed,
     /// The seeds that hadn't responded to a join before the leave, and when we sent it.
     seeds: BTreeMap<SocketAddr, (Peer, Instant)>,
+    /// The leaving members that have just asked us to confirm their broadcasts, and when.
+    pub(crate) askers: Vec<(Peer, Instant)>,
     has_other_seeds: bool,
     is_first_attempt: bool,
 }
@@ -162,6 +166,7 @@ impl Membership {
     fn next_phase(&mut self, now: Instant) -> Option<Phase> {
         let Leaving { phase, since, was_alone, is_first_attempt, .. } = self.leaving;
         let is_within = |n| since.is_some_and(|since| now < since + self.config.probe_timeout * n);
+        let is_in_log = now < self.own_record().since + MAX_AGE;
         let is_joining = self.leaving.seeds.keys().any(|seed| self.io.is_joining(*seed));
         match phase {
             Phase::Idle => None,
@@ -177,7 +182,7 @@ impl Membership {
                 None
             }
             Phase::HandingOver if is_within(3) && self.is_handing_over(now) => None,
-            Phase::HandingOver if self.awaited_confirmations() > 0 => None,
+            Phase::HandingOver if is_in_log && self.awaited_confirmations() > 0 => None,
             Phase::HandingOver => Some(Phase::Idle),
         }
     }
@@ -194,6 +199,12 @@ impl Membership {
         }
 
         self.leave(now);
+        // Gossip skips members that have left, so those that wait for us wouldn't learn of this.
+        // We may exit at once, so a second copy stands in for retransmissions.
+        let (node, incarnation) = (self.own().node, self.local.incarnation());
+        for (asker, _) in [&self.leaving.askers[..]; 2].concat() {
+            self.send_later(asker, Outgoing::Leave { node: node.clone(), incarnation });
+        }
         self.leaving.acked.clear();
         self.leaving.lost = Owed { meta, member_state, ..Owed::default() };
         let held = self.user.fresh() + self.unconfirmed_broadcasts();
@@ -240,9 +251,10 @@ impl Membership {
 
     /// Returns how many of our broadcasts a member still has to confirm.
     fn awaited_confirmations(&self) -> usize {
-        // In a rolling update, newer members have replaced those that left before their join.
-        let recent = self.members.iter().filter(|it| Some(it.since) > self.joins.last_arrival);
-        let left = recent.filter(|it| it.state() == NodeState::Left && !self.is_self(&it.id));
+        // Older leaves belong to a scale-down or a rolling update, which the others outlast.
+        let (own, window) = (self.own_record(), self.config.probe_timeout * 4);
+        let recent = self.members.iter().filter(|it| it.since + window > own.since);
+        let left = recent.filter(|it| it.state() == NodeState::Left && it.id != own.id);
         let may_stay = self.members.live() >= left.count().max(1);
         if self.has_left() && may_stay { self.unconfirmed_broadcasts() } else { 0 }
     }

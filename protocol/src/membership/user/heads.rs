@@ -102,6 +102,7 @@ impl Membership {
         // Our own run outlasts a leave, because a rejoin continues its numbers.
         let epoch = self.user.epoch;
         self.user.log.expire(|run| run.epoch == epoch || is_running(&self.members, run), now);
+        self.leaving.askers.retain(|(_, at)| now < *at + 2 * self.config.probe_interval);
         self.user.fragments.retain(|_, (since, _)| now < *since + super::fragments::MAX_AGE);
         self.continue_catch_up(now);
 
@@ -224,6 +225,8 @@ impl Membership {
         let UserBroadcasts { log, announcements, .. } = &mut self.user;
         let has = |(_, head): &mut (Peer, Head)| log.through(head.run) >= head.through;
         for (peer, head) in Vec::from_iter(announcements.owed_confirmations.extract_if(.., has)) {
+            // It may exit now, and a packet to it would then delay our own shutdown by a dial.
+            self.leaving.askers.retain(|(asker, _)| *asker != peer);
             self.send_heads([peer], &[head], NO_FLAGS);
         }
     }
@@ -294,6 +297,8 @@ impl Membership {
             let owed = &mut self.user.announcements.owed_confirmations;
             owed.splice(..0, heads.heads.first().map(|head| (sender.clone(), *head)));
             owed.truncate(MAX_WANTS);
+            self.leaving.askers.retain(|(asker, _)| *asker != sender);
+            self.leaving.askers.extend((!stays).then(|| (sender.clone(), now)));
         }
         let lacking = Vec::from_iter(heads.heads.iter().filter(|it| self.user.lacks(it)).copied());
         self.want_broadcasts(sender, lacking, heads.flags & SAMPLE != 0);

@@ -16,7 +16,7 @@ use crate::message::{Broadcast, BroadcastKind, NameHash};
 use crate::node::NodeId;
 use crate::wire::catch_up::{Head, MAX_ITEMS, RunKey};
 
-pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
+pub(crate) const MAX_AGE: Duration = Duration::from_secs(300);
 /// How long we show the head of a run that has ended, so that members can find their gaps in it.
 pub(super) const ENDED_AGE: Duration = Duration::from_secs(3600);
 /// The shelves for the other members' broadcasts, and for our own.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use memberlist::LeaveError;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::LARGEST;
 use super::world::{SECOND, SMALL, STATELESS, STEP, Setup, World};
@@ -31,7 +31,7 @@ async fn large_broadcasts_reach_a_joiner_and_survive_their_origins_leave() {
 }
 
 fn assert_unconfirmed(left: Result<(), LeaveError>, case: impl Debug) {
-    let is_unconfirmed = matches!(left, Err(LeaveError::BroadcastsUnconfirmed { .. }));
+    let is_unconfirmed = matches!(left, Err(LeaveError::BroadcastsUnconfirmed(1..)));
     assert!(is_unconfirmed, "{left:?}, {case:?}");
 }
 
@@ -68,16 +68,38 @@ async fn members_that_are_cut_off_together_do_not_confirm_each_others_broadcasts
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_were_replaced_do_not_look_like_a_cluster_that_stops() {
-    let mut world = Setup { size: 2, ..STATELESS }.start().await;
-    for number in 1..4 {
-        world.members[number].0.leave(5 * SECOND).await.unwrap();
-        world.members[number].0.shutdown().await;
-        world.add_member(0).await;
+async fn an_earlier_scale_down_does_not_look_like_a_cluster_that_stops() {
+    let mut world = Setup { size: 7, ..STATELESS }.start().await;
+    for (node, _) in &world.members[3..] {
+        node.leave(5 * SECOND).await.unwrap();
+        node.shutdown().await;
     }
+    sleep(10 * SECOND).await;
     world.cut_off(|number| number == 0);
     world.write(0, SMALL).await;
     assert_unconfirmed(world.members[0].0.leave(10 * SECOND).await, ());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_member_tells_one_that_waits_for_it_of_its_leave() {
+    let mut world = Setup { size: 2, ..STATELESS }.start().await;
+    world.write(0, 2600).await;
+    let [first, last] = [0, 1].map(|number| &world.members[number].0);
+    let stop_last = async {
+        sleep(STEP / 2).await;
+        last.leave(SECOND).await.unwrap();
+        last.shutdown().await;
+    };
+    tokio::join!(biased; first.leave(20 * SECOND), stop_last).0.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_without_a_timeout_ends_although_no_member_responds() {
+    let mut world = STATELESS.start().await;
+    world.cut_off(|number| number == 0);
+    world.write(0, SMALL).await;
+    let leaving = timeout(400 * SECOND, world.members[0].0.leave(Duration::MAX));
+    assert_unconfirmed(leaving.await.unwrap(), ());
 }
 
 #[tokio::test(start_paused = true)]
