@@ -12,8 +12,8 @@ use crate::membership::user::log::run_key;
 use crate::message::{Broadcast, BroadcastKind};
 use crate::wire::catch_up::{self, Head, Heads, Pull, PulledEntry, PulledGap, PulledRun};
 use crate::{
-    ExchangeError, Extensions, Priority, Relation, RunId, StreamRequest, StreamRequestKind,
-    StreamResponse,
+    Capability, ExchangeError, Extensions, Priority, Relation, RunId, StreamRequest,
+    StreamRequestKind, StreamResponse,
 };
 
 /// Has the members `n1` to `n6`, which can all catch up.
@@ -23,7 +23,9 @@ pub(super) fn node() -> SingleNode {
 
 pub(super) fn with_members(mut one: SingleNode) -> SingleNode {
     one.add_members(1..=6);
-    let extensions = Extensions::own(&[], false, "", RunId::new(1), None).with_catch_up(true);
+    let extensions = Extensions::own(&[], false, "", RunId::new(1), None)
+        .with(Capability::CatchesUp, true)
+        .with(Capability::ForwardsAlongTrees, true);
     for i in 1..=6 {
         one.receive(i, &[Message::announcement(alive(&name(i), i, 2), extensions.as_bytes())]);
     }

@@ -150,12 +150,11 @@ fn members_with_other_settings_follow_the_origins_tree() {
 fn one_member_without_the_capability_keeps_trees_and_fragments_off() {
     let mut one = with_members(SingleNode::new(Config { delta_sync: true, ..quiet() }));
     one.healthy = true;
-    let own = Extensions::own(&[], false, "", RunId::new(1), None).with_catch_up(true);
-    let mut older = own.as_bytes().to_vec();
-    older[3] &= !(1 << (Capability::ForwardsAlongTrees as u8 - 8));
-
-    for (incarnation, extensions, has_fragments) in [(3, &*older, false), (4, own.as_bytes(), true)]
-    {
+    for (incarnation, has_fragments) in [(3, false), (4, true)] {
+        let own = Extensions::own(&[], false, "", RunId::new(1), None);
+        let own = own.with(Capability::CatchesUp, true);
+        let own = own.with(Capability::ForwardsAlongTrees, has_fragments);
+        let extensions = own.as_bytes();
         one.receive(6, &[Message::announcement(alive("n6", 6, incarnation), extensions)]);
         one.machine.members.changed_at = None;
         one.machine.testing_mark_confirmed();
@@ -163,6 +162,48 @@ fn one_member_without_the_capability_keeps_trees_and_fragments_off() {
         one.advance(ms(100));
         assert_eq!(one.machine.stats().sent(MessageKind::Fragment) > 0, has_fragments);
     }
+}
+
+#[test]
+fn a_node_that_forwards_nothing_does_not_offer_to_be_a_parent() {
+    let without_budget = Config { user_broadcast_bytes_per_second: 0, ..quiet() };
+    for config in [without_budget, Config { max_user_broadcasts: 0, ..quiet() }] {
+        let mut one = SingleNode::new(config);
+        let own = one.machine.own().node;
+        assert!(own.supports(Capability::CatchesUp));
+        assert!(!own.supports(Capability::ForwardsAlongTrees));
+
+        one.machine.reconfigure(quiet(), one.now).unwrap();
+        assert!(one.machine.own().node.supports(Capability::ForwardsAlongTrees));
+    }
+}
+
+#[test]
+fn forwarding_for_heavy_senders_starves_no_member() {
+    let mut net = settled((10, 0, false));
+    let mut accepted = [0; 10];
+    for _ in 0..100 {
+        for (member, accepted) in accepted.iter_mut().enumerate() {
+            let sent = net.call(member, |machine, now| {
+                machine.broadcast(&payload(8000), Relation::Unique, Priority::Normal, now)
+            });
+            *accepted += u32::from(sent.is_ok());
+        }
+        net.run(ms(100));
+        net.log.clear();
+    }
+    // An equal share of the budget is about 60 each.
+    assert!(accepted.iter().all(|count| *count >= 30), "{accepted:?}");
+    let oldest = |host: &net::Host| host.machine.user.oldest().map_or(ms(0), |at| net.now - at);
+    assert!(net.hosts.iter().all(|host| oldest(host) < secs(1)));
+}
+
+#[test]
+fn a_fragment_that_exceeds_our_packets_is_kept_but_not_forwarded() {
+    let mut one = node();
+    one.receive(1, &[fragment(1, (0, 2), &[1; 1500]), fragment(1, (1, 2), b"b")]);
+    assert_eq!(one.event_names(), ["user message"]);
+    assert_eq!((one.machine.user.fresh(), one.machine.stats().drops_total()), (1, 0));
 }
 
 #[test]

@@ -50,6 +50,10 @@ impl Membership {
             Message::Fragment(fragment) => Message::Fragment(Fragment { part, ..fragment }),
             _ => Message::Broadcast(part),
         });
+        // The origin's packets may be larger than ours. Our children then pull the broadcast.
+        if encoded.len() > self.io.largest_part_bytes() && matches!(message, Message::Fragment(_)) {
+            return;
+        }
         self.user.window.note_received();
         let mut queued = Queued::new(Some(from), broadcast.kind, now);
         queued.tree = (fanout > 0).then_some((id, fanout));
