@@ -110,9 +110,10 @@ pub(super) fn check_losses(world: &World) {
         let is_known = from.is_running() || receivers.iter().any(|id| processes[*id].is_running());
         for missed in listed.iter().filter(|it| is_known && it.is_running() && lacks(it)) {
             let detail = format!("broadcast {number} of {from} has never reached {missed}");
-            let keeps_up = scenario
-                .flood_before(accepted_at)
-                .is_some_and(|it| !scenario.delays_messages(missed.slot, &(it.at..=world.now())));
+            let keeps_up = scenario.flood_before(accepted_at).is_some_and(|flood| {
+                let period = flood.at..=world.now();
+                !scenario.delays_messages(missed.slot, &period) && !is_slower(world, missed, flood)
+            });
             if keeps_up {
                 report(world, Promise::FloodArrives, accepted_at, &detail);
             }
@@ -126,6 +127,16 @@ pub(super) fn check_losses(world: &World) {
         let detail = format!("{} has every broadcast since its start", processes[id]);
         report(world, Promise::ReportedLossIsReal, at, &detail);
     }
+}
+
+/// Returns whether the process has a narrow link during the flood, while most others don't.
+fn is_slower(world: &World, process: &Process, flood: &Step) -> bool {
+    let is_narrow = |process: &Process| {
+        let mut steps = world.scenario.steps.iter().filter(|step| step.at == flood.at);
+        steps.any(|it| matches!(it.action, Action::Throttle { slot, .. } if slot == process.slot))
+    };
+    let running = world.running();
+    is_narrow(process) && 2 * running.iter().filter(|it| is_narrow(it)).count() < running.len()
 }
 
 fn check_hand_over(world: &World, number: usize, broadcast: &Broadcast, accepted_at: Duration) {
