@@ -192,23 +192,25 @@ impl Membership {
         let ping = self.user.announcements.pings.wrapping_add(self.user.epoch as usize);
         let mut heads = Vec::new();
         for age in [MAX_AGE, Duration::MAX].into_iter().filter(|_| ping.is_multiple_of(OLD_EVERY)) {
-            let all: Vec<_> = self.served_heads(age, now).collect();
+            let all: Vec<_> = self.user.log.recent_runs(age, now).collect();
             let first = 2 * (ping / OLD_EVERY) % all.len().max(1);
-            heads.extend(all.iter().cycle().skip(first).take(all.len().min(2)));
+            let in_turn = all[first..].iter().chain(&all[..first]);
+            heads.extend(in_turn.filter_map(|run| self.served_head(*run, now)).take(2));
         }
         heads
     }
 
-    fn served_heads(&self, age: Duration, now: Instant) -> impl Iterator<Item = Head> {
-        let heads = self.user.log.recent_heads(age, now);
-        heads.filter(move |head| is_served(&self.members, &self.user.log.runs[&head.run], now))
+    fn served_head(&self, run: RunKey, now: Instant) -> Option<Head> {
+        let is_served = is_served(&self.members, &self.user.log.runs[&run], now);
+        Some(self.user.log.head(run)).filter(|head| is_served && head.through > 0)
     }
 
     /// Shows all heads to a member that was unreachable, since it may have missed older news too.
     pub(crate) fn show_heads(&mut self, name: &NodeId, now: Instant) {
         self.user.announcements.returned_at = Some(now);
         self.settle_log(now);
-        let heads: Vec<_> = self.served_heads(Duration::MAX, now).take(MAX_HEADS).collect();
+        let runs = self.user.log.recent_runs(Duration::MAX, now);
+        let heads = Vec::from_iter(runs.filter_map(|it| self.served_head(it, now)).take(MAX_HEADS));
         let to = self.members.get(name).map(|record| Peer::of(&record.node));
         self.send_heads(to, &heads, SAMPLE);
     }

@@ -130,8 +130,11 @@ impl Log {
 
     /// Returns the heads that have had news within `age`, newest first.
     pub(super) fn recent_heads(&self, age: Duration, now: Instant) -> impl Iterator<Item = Head> {
-        let recent = self.news.iter().rev().take_while(move |(at, _)| now - *at < age);
-        recent.map(|(_, run)| self.head(*run)).filter(|head| head.through > 0)
+        self.recent_runs(age, now).map(|run| self.head(run)).filter(|head| head.through > 0)
+    }
+
+    pub(super) fn recent_runs(&self, age: Duration, now: Instant) -> impl Iterator<Item = RunKey> {
+        self.news.iter().rev().take_while(move |(at, _)| now - *at < age).map(|(_, run)| *run)
     }
 
     pub(super) fn entries(
