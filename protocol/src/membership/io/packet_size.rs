@@ -83,7 +83,7 @@ impl Membership {
 
     /// Drops queued items that no longer fit any packet. They would never be sent, and gossip ticks
     /// would never stop.
-    pub(crate) fn drop_what_fits_no_packet(&mut self) {
+    fn drop_what_fits_no_packet(&mut self) {
         let can_pull = self.route().all_pull();
         let most = self.io.largest_part_bytes();
         let dropped = self.gossip.drop_longer_than(most, &mut self.io)

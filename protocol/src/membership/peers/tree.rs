@@ -16,7 +16,7 @@ use crate::node::NodeId;
 
 /// Each node searches the graph for each origin, and again after every join or leave. In larger
 /// clusters, that can take more CPU time than the extra copies of a round.
-const MAX_MEMBERS: usize = 512;
+const MAX_MEMBERS: usize = 256;
 /// How long members may disagree after a join or leave, in probe intervals.
 const SETTLING_PROBES: u32 = 2;
 
@@ -34,13 +34,13 @@ pub(super) struct Graph {
     children: BTreeMap<NodeId, (u8, Box<[u16]>)>,
 }
 
-/// A member's place in a tree.
+/// A member's place in a tree. The search is faster with small fields.
 #[derive(Clone, Copy)]
 struct Place {
-    depth: u32,
-    parent: Option<usize>,
+    depth: u8,
+    parent: u16,
     /// The first member on its path that doesn't lead to all others.
-    branch: usize,
+    branch: u16,
     children: u8,
 }
 
@@ -71,15 +71,15 @@ impl Graph {
     fn children_for(&self, origin: usize, fanout: u8) -> Box<[u16]> {
         let zone = self.zones[self.own];
         if zone != self.zones[origin] {
-            let mut roots: Vec<_> = self.links(origin, zone).map(|(_, entry)| entry).collect();
+            let mut roots: Vec<_> = self.links(origin, zone).map(|(_, to)| to as u16).collect();
             roots.dedup();
-            return self.children_in_zone(&roots, fanout).collect();
+            return self.children_in_zone(&roots, fanout).into();
         }
 
         let zones: BTreeSet<_> = self.zones.iter().filter(|other| **other != zone).collect();
         let links = zones.into_iter().flat_map(|zone| self.links(origin, *zone));
         let far = links.filter(|(exit, _)| *exit == self.own).map(|(_, entry)| entry as u16);
-        far.chain(self.children_in_zone(&[origin], fanout)).collect()
+        far.chain(self.children_in_zone(&[origin as u16], fanout)).collect()
     }
 
     /// Returns all members in ring order, from `start` on.
@@ -106,7 +106,7 @@ impl Graph {
     fn links(&self, origin: usize, zone: ZoneId) -> impl Iterator<Item = (usize, usize)> {
         let home = self.zones[origin];
         let members_of = |zone| self.walk(origin).filter(move |it| self.zones[*it] == zone);
-        let [near, far] = [home, zone].map(members_of);
+        let (near, far) = (members_of(home), members_of(zone));
         let ours = near.clone().filter_map(|exit| Some((exit, self.partner_in(exit, zone)?)));
         let theirs = far.clone().filter_map(move |it| Some((self.partner_in(it, home)?, it)));
         let mut all = ours.chain(theirs).chain(near.cycle().zip(far.cycle()).take(2));
@@ -118,26 +118,26 @@ impl Graph {
     }
 
     /// Returns the members to which we forward what enters our zone at `roots`.
-    fn children_in_zone(&self, roots: &[usize], fanout: u8) -> impl Iterator<Item = u16> + use<> {
-        let unreached = |branch| Place { depth: u32::MAX, parent: None, branch, children: 0 };
-        let mut places: Vec<_> = (0..self.names.len()).map(unreached).collect();
+    fn children_in_zone(&self, roots: &[u16], fanout: u8) -> Vec<u16> {
+        let unreached = Place { depth: u8::MAX, parent: u16::MAX, branch: 0, children: 0 };
+        let mut places = vec![unreached; self.names.len()];
         let mut order = roots.to_vec();
         for &root in roots {
-            places[root].depth = 0;
+            places[usize::from(root)] = Place { depth: 0, branch: root, ..unreached };
         }
 
         // The second pass reaches the members whose partners all had enough children.
         for limit in [fanout, u8::MAX] {
             let mut next = 0;
-            while let Some(&member) = order.get(next) {
+            while let Some(&parent) = order.get(next).filter(|_| order.len() < places.len()) {
                 next += 1;
-                for other in self.neighbours[member].iter().map(|it| usize::from(*it)) {
-                    let Place { depth, branch, children, .. } = places[member];
-                    if places[other].depth == u32::MAX && children < limit {
-                        let branch = if roots == [member] { other } else { branch };
-                        places[other] =
-                            Place { depth: depth + 1, parent: Some(member), branch, children: 0 };
-                        places[member].children += 1;
+                for &other in &self.neighbours[usize::from(parent)] {
+                    let Place { depth, branch, children, .. } = places[usize::from(parent)];
+                    if places[usize::from(other)].depth == u8::MAX && children < limit {
+                        let branch = if roots == [parent] { other } else { branch };
+                        let depth = depth.saturating_add(1).min(u8::MAX - 1);
+                        places[usize::from(other)] = Place { depth, parent, branch, children: 0 };
+                        places[usize::from(parent)].children += 1;
                         order.push(other);
                     }
                 }
@@ -145,31 +145,32 @@ impl Graph {
         }
 
         let mut children = Vec::new();
-        for member in (0..places.len()).filter(|member| roots != [*member]) {
-            let Place { parent, branch, .. } = places[member];
-            let others = self.neighbours[member].iter().map(|it| usize::from(*it));
-            let second = others.filter(|other| Some(*other) != parent).min_by_key(|other| {
+        for member in (0..places.len() as u16).filter(|member| roots != [*member]) {
+            let Place { parent, branch, .. } = places[usize::from(member)];
+            let others = self.neighbours[usize::from(member)].iter().filter(|it| **it != parent);
+            let second = others.map(|other| usize::from(*other)).min_by_key(|other| {
                 let Place { depth, branch: theirs, children, .. } = places[*other];
                 // A member with many partners has more children in the other origins' trees.
-                let load = 2 * usize::from(children) + self.neighbours[*other].len();
-                (theirs == branch, children >= fanout, depth, load)
+                let load = 2 * children + self.neighbours[*other].len() as u8;
+                let flags = u8::from(theirs == branch) << 1 | u8::from(children >= fanout);
+                u32::from_be_bytes([0, flags, depth, load])
             });
             if let Some(second) = second {
                 places[second].children += 1;
             }
-            if [parent, second].contains(&Some(self.own)) {
-                children.push(member as u16);
+            if usize::from(parent) == self.own || second == Some(self.own) {
+                children.push(member);
             }
         }
-        children.into_iter()
+        children
     }
 }
 
 impl Membership {
     /// Returns whether the members probably agree on the graph, and nearly all of them work.
     pub(crate) fn trusts_trees(&self) -> bool {
-        let Self { members, config, clock, .. } = self;
-        let is_older = |probes, at| at + config.probe_interval * probes <= *clock;
+        let members = &self.members;
+        let is_older = |probes, at| at + self.config.probe_interval * probes <= self.clock;
         let has_settled = members.changed_at.is_none_or(|at| is_older(SETTLING_PROBES, at));
         let views_differ = self.sync.differs_since().is_some_and(|at| is_older(1, at));
         let views_agree = has_settled && self.uses_delta_sync() && !views_differ;
@@ -185,15 +186,14 @@ impl Membership {
         if self.members.live() > MAX_MEMBERS || !self.members.is_live(origin) {
             return None;
         }
-        let changes = self.members.changes;
-        let known = self.topology.graph.take().filter(|graph| graph.changes == changes);
+        let known = self.topology.graph.take().filter(|it| it.changes == self.members.changes);
         let graph = known.unwrap_or_else(|| {
             let has_zones = !self.lacks_zones();
             let zone = |record: &Record| if has_zones { record.zone() } else { ZoneId::NONE };
             // After our leave, members that don't know of it yet still count on us.
             let is_listed = |record: &&Record| record.state().is_live() || self.is_self(&record.id);
             let members = self.members.iter().filter(is_listed).map(|it| (it.id.clone(), zone(it)));
-            Box::new(Graph::new(changes, self.id(), members.collect()))
+            Box::new(Graph::new(self.members.changes, self.id(), members.collect()))
         });
 
         let graph = self.topology.graph.insert(graph);

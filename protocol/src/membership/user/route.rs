@@ -25,7 +25,7 @@ pub(crate) enum Route {
     /// them. Catch-up recovers losses, so each broadcast gets just one round.
     Round,
     /// Our broadcasts follow our tree, in [fragments](super::fragments) if necessary. Those that
-    /// follow another origin's tree only go to our children. On the two routes before this one,
+    /// follow another origin's tree only go to our children. On the other routes with rounds,
     /// they get a round as well.
     Tree,
 }
@@ -43,15 +43,14 @@ impl Route {
 
 impl Membership {
     pub(crate) fn route(&self) -> Route {
-        // If streams are blocked for us, they probably are for other members too.
-        let are_pulls_failing = self.user.pulls.failures >= 2;
         if !self.config.gossips() || self.config.user_broadcast_bytes_per_second == 0 {
             Route::Piggyback
         } else if self.config.wire_format != WireFormat::Native {
             Route::Unlogged
         } else if self.members.lacking.catch_up > 0 {
             Route::PartlyLogged
-        } else if are_pulls_failing || self.topology.is_forming(self.members.live()) {
+        } else if self.user.pulls.failures >= 2 || self.topology.is_forming(self.members.live()) {
+            // If streams are blocked for us, they probably are for other members too.
             Route::Repeated
         } else if self.members.lacking.trees > 0 || !self.trusts_trees() {
             Route::Round
