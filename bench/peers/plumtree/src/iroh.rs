@@ -15,8 +15,8 @@ const JOIN_SPACING: Duration = Duration::from_millis(400);
 /// The default timeouts are shorter than the round trip, so members keep repairing a working tree.
 pub(crate) fn settings() -> [(&'static str, Config); 2] {
     let mut tuned = Config::default();
-    tuned.broadcast.graft_timeout_1 = Duration::from_millis(500);
-    tuned.broadcast.graft_timeout_2 = Duration::from_millis(250);
+    tuned.broadcast.graft_timeout_1 = Duration::from_millis(1000);
+    tuned.broadcast.graft_timeout_2 = Duration::from_millis(500);
     [("default", Config::default()), ("tuned", tuned)]
 }
 

@@ -18,10 +18,11 @@ pub(super) fn capitalized(text: &str) -> String {
     characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).collect()
 }
 
-/// Joins the lines of each paragraph.
+/// Joins the lines of each paragraph. Tables stay as they are.
 pub(super) fn unwrapped(markdown: &str) -> String {
     let join = |paragraph: &str| paragraph.lines().collect::<Vec<_>>().join(" ");
-    markdown.split("\n\n").map(join).collect::<Vec<_>>().join("\n\n")
+    let unwrap = |block: &str| if block.starts_with('|') { block.to_owned() } else { join(block) };
+    markdown.split("\n\n").map(unwrap).collect::<Vec<_>>().join("\n\n")
 }
 
 /// Breaks the lines of paragraphs. Tables stay as they are.
