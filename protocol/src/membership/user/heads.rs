@@ -83,7 +83,7 @@ impl Membership {
             .map(|it| &it.id)
     }
 
-    /// Returns whether logged broadcasts are frequent, and the only ones. Catch-up then replaces the
+    /// Returns whether logged broadcasts are frequent and the only ones. Catch-up then replaces the
     /// repair of the application's state after an outage.
     pub(crate) fn has_only_logged_changes(&self, now: Instant) -> bool {
         self.user.log.has_recent(FREQUENT_COUNT, FREQUENT_WITHIN, now)
