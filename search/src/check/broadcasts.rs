@@ -72,7 +72,9 @@ impl Ledger {
             Some((at, Ending::Leave)) => other.id != process.id && world.now() < at + 2 * MINUTE,
             _ => false,
         };
-        if world.processes().iter().filter(has_just_left).count() <= listed {
+        // The process still lists members that have begun to leave, but haven't announced it.
+        let staying = listed.min(world.running().len());
+        if world.processes().iter().filter(has_just_left).count() <= staying {
             self.handed_over.borrow_mut().insert(process.id);
         }
     }
