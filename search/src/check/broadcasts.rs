@@ -125,6 +125,9 @@ pub(super) fn check_losses(world: &World) {
         }
     }
 
+    // A member that is far behind may give up on a gap that a pull still closes.
+    let flood = scenario.flood_before(world.now());
+    needlessly_told.retain(|id, _| flood.is_none_or(|it| !is_slower(world, &processes[*id], it)));
     for (id, at) in needlessly_told.into_iter().filter(|(id, _)| processes[*id].is_running()) {
         let detail = format!("{} has every broadcast since its start", processes[id]);
         report(world, Promise::ReportedLossIsReal, at, &detail);
