@@ -200,7 +200,7 @@ impl Membership {
 
         self.leave(now);
         // Gossip skips members that have left, so those that wait for us wouldn't learn of this.
-        // We may exit at once, so a second copy stands in for retransmissions.
+        // We may exit at once, so we send two copies instead of retransmitting.
         let (node, incarnation) = (self.own().node, self.local.incarnation());
         for (asker, _) in [&self.leaving.askers[..]; 2].concat() {
             self.send_later(asker, Outgoing::Leave { node: node.clone(), incarnation });

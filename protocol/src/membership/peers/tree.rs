@@ -174,7 +174,7 @@ impl Membership {
         let has_settled = members.changed_at.is_none_or(|at| is_older(SETTLING_PROBES, at));
         let views_differ = self.sync.differs_since().is_some_and(|at| is_older(1, at));
         let views_agree = has_settled && self.uses_delta_sync() && !views_differ;
-        // With fewer members, there is no second path to any of them.
+        // Two disjoint paths require three members, and a second member in our zone.
         let has_exits = self.lacks_zones() || members.zones().live(self.own_record().zone()) > 1;
         let has_shape = (3..=MAX_MEMBERS).contains(&members.live()) && has_exits;
         views_agree && has_shape && members.suspects() < 2 && !self.has_left()
