@@ -129,3 +129,16 @@ fn a_user_state_names_its_sender() {
     };
     assert_eq!(one.events().iter().find_map(whose), Some(id(1)));
 }
+
+#[test]
+fn a_repair_goes_to_the_very_next_member_first_even_if_that_has_just_refuted() {
+    let mut one = SingleNode::with_members(quiet(), 8);
+    let (now, settled_at) = (one.now + secs(10), one.now + secs(5));
+    let next_two = one.machine.select(now).repair_successors(settled_at);
+    assert_eq!(next_two.len(), 2);
+
+    let name = one.machine.members.at(next_two[0]).id.clone();
+    one.machine.members.get_mut(name.as_str()).unwrap().since = now;
+    let successors = one.machine.select(now).repair_successors(settled_at);
+    assert_eq!((&successors[..2], successors.len()), (&next_two[..], 3));
+}
