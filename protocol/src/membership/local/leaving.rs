@@ -122,8 +122,9 @@ impl Membership {
     }
 
     pub(crate) fn note_join_response(&mut self, seed: SocketAddr, response: &StreamResponse) {
-        let sent = self.leaving.seeds.remove(&seed).filter(|_| self.leaving.phase != Phase::Idle);
-        if let (Some((peer, at)), StreamResponse::PushPull(state)) = (sent, response)
+        let Some((peer, at)) = self.leaving.seeds.remove(&seed) else { return };
+        if let StreamResponse::PushPull(state) = response
+            && self.leaving.phase != Phase::Idle
             && state.from.as_ref() != Some(self.id())
         {
             // The seed's advertised address may differ from the one that we dialled.

@@ -219,6 +219,28 @@ fn up_to_16_kib_arrive_without_a_pull() {
     }
 }
 
+#[test]
+fn a_node_that_has_just_lost_a_fragment_lets_members_pull() {
+    let mut net = settled((4, 0, false));
+    let sends_fragments = |net: &mut Net| {
+        send(net, 1, 8000);
+        net.log.iter().any(|(_, sent)| sent.kinds().contains(&MessageKind::Fragment))
+    };
+    // Each parent's first packet is lost.
+    let mut has_sent = [false; 4];
+    net.lose(move |from, to, kind| {
+        let is_fragment = to == 1 && kind == Kind::Packet(MessageKind::Fragment);
+        is_fragment && !std::mem::replace(&mut has_sent[from], true)
+    });
+    send(&mut net, 0, 8000);
+    net.lose_nothing();
+    assert!(sends_fragments(&mut net), "the second copy may still be on its way");
+    assert!(!sends_fragments(&mut net));
+
+    net.run(secs(11));
+    assert!(sends_fragments(&mut net));
+}
+
 fn fragment(sequence: u64, (index, count): (u8, u8), payload: &[u8]) -> Message<'_> {
     let (origin, kind) = ("n1", BroadcastKind::Unique);
     let part =

@@ -3,12 +3,16 @@
 //! Members forward each fragment at once, and log the broadcast when they have all. A member that
 //! lacks one pulls the whole broadcast. It then announces that instead of forwarding late
 //! fragments, as with any pulled broadcast.
+//!
+//! Packets have no congestion control, and can fill a narrow link until probes time out. A node
+//! that has just lost a fragment therefore lets members pull its own broadcasts over streams.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::log::run_key;
+use super::rounds::MAX_DELAY;
 use crate::membership::Membership;
 use crate::membership::gossip::encoded::Encoded;
 use crate::membership::io::Io;
@@ -27,25 +31,30 @@ pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
 /// ones are empty.
 pub(super) type Fragments = BTreeMap<(RunKey, u64), (Instant, Vec<Vec<u8>>)>;
 
-/// Splits one of our broadcasts, whose encoding takes `len` bytes. Returns `None` if it fits a
+/// Splits one of our broadcasts, whose encoding takes `len` bytes. Returns nothing if it fits a
 /// packet, or if members must pull it.
-pub(super) fn split(io: &mut Io, whole: Broadcast<'_>, len: usize) -> Option<Vec<Encoded>> {
-    let Broadcast { payload, fanout, .. } = whole;
+pub(super) fn split(io: &mut Io, whole: Broadcast<'_>, len: usize) -> Vec<Encoded> {
+    let payload = whole.payload;
     // The index and the count take two more bytes.
     let room = io.safe_part_bytes().saturating_sub(len - payload.len() + 2);
-    if len <= io.largest_part_bytes() || fanout == 0 || payload.len() > MAX_BYTES || room == 0 {
-        return None;
+    if len <= io.largest_part_bytes() || payload.len() > MAX_BYTES || room == 0 {
+        return Vec::new();
     }
 
     // Equal pieces usually leave room for a member whose outer layers are longer than ours.
     let pieces = payload.chunks(payload.len().div_ceil(payload.len().div_ceil(room)));
-    let count = u8::try_from(pieces.len()).ok()?;
+    let Ok(count) = u8::try_from(pieces.len()) else { return Vec::new() };
     let parts = pieces.map(|payload| Broadcast { payload, ..whole });
     let encode = |(part, index)| io.encode(&Message::Fragment(Fragment { index, count, part }));
-    Some(parts.zip(0..count).map(encode).collect())
+    parts.zip(0..count).map(encode).collect()
 }
 
 impl Membership {
+    /// Returns whether both copies of a fragment were lost within [`MAX_AGE`].
+    pub(super) fn is_losing_fragments(&self) -> bool {
+        self.user.fragments.values().any(|(since, _)| *since + MAX_DELAY < self.clock)
+    }
+
     /// Keeps a fragment, and delivers its broadcast if that is complete. Returns whether it is new.
     pub(super) fn take_fragment(
         &mut self,

@@ -76,11 +76,8 @@ impl Membership {
     #[doc(hidden)]
     pub fn member_without_catch_up(&self) -> Option<&NodeId> {
         let lacks = |record: &&Record| record.state().is_live() && !record.catches_up();
-        self.members
-            .iter()
-            .filter(|_| self.route() == Route::PartlyLogged)
-            .find(lacks)
-            .map(|it| &it.id)
+        let is_partly_logged = self.route() == Route::PartlyLogged;
+        is_partly_logged.then(|| self.members.iter().find(lacks))?.map(|record| &record.id)
     }
 
     /// Returns whether logged broadcasts are frequent and the only ones. Catch-up then replaces the

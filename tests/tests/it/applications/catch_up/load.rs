@@ -137,6 +137,20 @@ async fn a_flood_on_narrow_links_reaches_everyone_over_quic() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn fragments_that_fill_narrow_links_cause_no_suspicion() {
+    let (cluster, members) = start(20, 20, false).await;
+    for number in 0..20 {
+        cluster.network().set_bandwidth(addr(number), Some(125_000));
+    }
+    let floods = members.iter().map(|it| it.flood(8000, 40 * SECOND));
+    futures::future::try_join_all(floods).await.unwrap();
+    for member in &members {
+        assert_eq!(member.node.stats().await.unwrap().suspicions, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_sick_peer_of_several_delays_no_sender() {
     let faults: [fn(&Cluster, usize); 3] = [
         |cluster, sick| cluster.network().set_bandwidth(addr(sick), Some(10)),
