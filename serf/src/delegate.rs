@@ -16,6 +16,7 @@ use bytes::Bytes;
 use memberlist::protocol::Node;
 use memberlist::transport::lock;
 use memberlist::{Delegate, UserMessage};
+use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{Notify, broadcast};
 
 use crate::config::Config;
@@ -34,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) sent: Notify,
     /// `None` once the member has stopped.
     events: Mutex<Option<broadcast::Sender<Event>>>,
+    /// Collects the events for a first subscriber that is yet to come.
+    unclaimed: Mutex<Option<broadcast::Receiver<Event>>>,
     retransmit_mult: u32,
     /// The longest message that gossip carries. It starts at what the transport assures, and grows
     /// with the packets that we are offered, as it does over QUIC.
@@ -55,7 +58,23 @@ impl Shared {
         let packet_bytes = config.packet_bytes(transport_limit).into();
         let max_packet_bytes = config.packet_bytes(usize::MAX);
         let pool = Mutex::new(pool);
-        Self { pool, work, sent, events, retransmit_mult, packet_bytes, max_packet_bytes }
+        let unclaimed = Mutex::default();
+        Self {
+            pool,
+            work,
+            sent,
+            events,
+            unclaimed,
+            retransmit_mult,
+            packet_bytes,
+            max_packet_bytes,
+        }
+    }
+
+    /// Keeps the user events from now on for the first subscriber. After a restart, the snapshot
+    /// soon counts those that we catch up on as seen, so nobody would ever get them otherwise.
+    pub(crate) fn keep_for_first_subscriber(&self) {
+        *lock(&self.unclaimed) = self.subscribers().as_ref().map(broadcast::Sender::subscribe);
     }
 
     pub(crate) fn packet_bytes(&self) -> usize {
@@ -99,14 +118,25 @@ impl Shared {
         lock(&self.events)
     }
 
-    /// Returns a `Joined` event for each live member, and a receiver for later events.
+    /// Returns a `Joined` event for each live member and any kept user events, and a receiver for
+    /// later events.
     pub(crate) fn subscribe(&self) -> (VecDeque<Event>, broadcast::Receiver<Event>) {
         // Hold the lock throughout, so that no event falls between the list and the subscription.
         let pool = self.lock();
         let live = pool.members().filter(|member| member.status.is_live());
-        let joins = live.map(|member| Event::Joined(member.clone())).collect();
+        let mut first: VecDeque<_> = live.map(|member| Event::Joined(member.clone())).collect();
+        if let Some(mut kept) = lock(&self.unclaimed).take() {
+            loop {
+                match kept.try_recv() {
+                    Ok(event @ Event::User(_)) => first.push_back(event),
+                    Ok(_) => {}
+                    Err(TryRecvError::Lagged(missed)) => first.push_back(Event::Missed(missed)),
+                    Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+                }
+            }
+        }
         match &*self.subscribers() {
-            Some(subscribers) => (joins, subscribers.subscribe()),
+            Some(subscribers) => (first, subscribers.subscribe()),
             // The member has stopped, so return a closed channel.
             None => (VecDeque::new(), broadcast::channel(1).1),
         }
@@ -146,9 +176,10 @@ impl Delegate for Hooks {
         let room = limit.saturating_sub(overhead).min(self.0.max_packet_bytes);
         self.0.packet_bytes.fetch_max(room, Relaxed);
 
-        let mut pool = self.0.lock();
-        let digits = pool.members().count().checked_ilog10().map_or(1, |log| log + 1);
-        let messages = pool.broadcasts(overhead, limit, self.0.retransmit_mult * digits);
+        let messages = self.0.with(|pool| {
+            let digits = pool.members().count().checked_ilog10().map_or(1, |log| log + 1);
+            pool.broadcasts(overhead, limit, self.0.retransmit_mult * digits)
+        });
         self.0.sent.notify_waiters();
         messages
     }

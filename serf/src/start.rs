@@ -52,8 +52,8 @@ impl<T: Transport> Serf<T> {
 
     /// Starts a member with `N` subscriptions already in place.
     ///
-    /// A member contacts its seeds and snapshot members immediately, so subscribing after
-    /// [`start`](Self::start) can miss the first events.
+    /// A member contacts its seeds immediately, so subscribing after [`start`](Self::start) can
+    /// miss the first events.
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
@@ -75,7 +75,8 @@ impl<T: Transport> Serf<T> {
             None => SysRng.try_next_u64().map_err(StartError::Randomness)?,
         };
         let mut pool = Pool::new(name, transport.advertise_addr(), config.tags.clone(), seed);
-        if snapshot != Snapshot::default() {
+        let is_restart = snapshot != Snapshot::default();
+        if is_restart {
             pool.restore_clocks(snapshot.clocks);
         }
         let others = snapshot.alive.iter().filter(|(name, _)| **name != settings.name);
@@ -89,6 +90,9 @@ impl<T: Transport> Serf<T> {
             pool.hold_events();
         }
         let shared = Arc::new(Shared::new(pool, &config, transport.assured_packet_bytes()));
+        if is_restart {
+            shared.keep_for_first_subscriber();
+        }
         let subscriptions = [(); N].map(|()| Subscription::to(&shared));
         let hooks = Hooks(Arc::clone(&shared));
         let node = Builder::new(settings).delegate(hooks).start(transport).await?;

@@ -25,11 +25,11 @@ pub struct Subscription {
 
 impl Subscription {
     pub(crate) fn to(shared: &Arc<Shared>) -> Self {
-        let (joins, events) = shared.subscribe();
+        let (first, events) = shared.subscribe();
         let shared = Arc::downgrade(shared);
         let mut this = Self { first: VecDeque::new(), events, told: BTreeMap::new(), shared };
-        for join in joins {
-            this.push(join);
+        for event in first {
+            this.push(event);
         }
         this
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use memberlist_serf::{Event, Member, Subscription, UserEvent};
+use memberlist_serf::{Event, Member, Status, Subscription, UserEvent};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
@@ -56,10 +56,11 @@ impl Window {
 /// Events that wait for others, so that one call reports all of them.
 #[derive(Default)]
 struct Waiting {
-    members: BTreeMap<String, (&'static str, Member)>,
+    /// The newest record of each member that has changed, and whether it was reaped since.
+    members: BTreeMap<String, (Member, bool)>,
     member_window: Window,
-    /// The last reported change of each member.
-    reported: BTreeMap<String, &'static str>,
+    /// Each member's record as the handlers know it.
+    reported: BTreeMap<String, Member>,
     /// The latest events by name. Several may have the same time.
     events: BTreeMap<String, Vec<UserEvent>>,
     event_window: Window,
@@ -68,12 +69,12 @@ struct Waiting {
 impl Waiting {
     /// Adds an event. Returns the call if the event does not wait.
     fn add(&mut self, event: Event, now: Instant) -> Option<Call> {
-        let (kind, member) = match event {
-            Event::Joined(member) => ("member-join", member),
-            Event::Left(member) => ("member-leave", member),
-            Event::Failed(member) => ("member-failed", member),
-            Event::Updated(member) => ("member-update", member),
-            Event::Reaped(member) => ("member-reap", member),
+        let (member, is_reaped) = match event {
+            Event::Joined(member)
+            | Event::Left(member)
+            | Event::Failed(member)
+            | Event::Updated(member) => (member, false),
+            Event::Reaped(member) => (member, true),
             Event::User(event) if event.coalesce => {
                 self.add_user_event(event, now);
                 return None;
@@ -85,7 +86,7 @@ impl Waiting {
             }
             _ => return None,
         };
-        self.members.insert(member.name.clone(), (kind, member));
+        self.members.insert(member.name.clone(), (member, is_reaped));
         self.member_window.extend(now);
         None
     }
@@ -123,20 +124,83 @@ impl Waiting {
 
     fn take_members(&mut self) -> Vec<Call> {
         let mut by_kind = BTreeMap::<_, Vec<Member>>::new();
-        for (name, (kind, member)) in std::mem::take(&mut self.members) {
-            let before = match kind {
-                "member-reap" => self.reported.remove(&name),
-                _ => self.reported.insert(name, kind),
-            };
-            // A member that failed and returned meanwhile has not changed.
-            if before != Some(kind) || kind == "member-update" {
-                by_kind.entry(kind).or_default().push(member);
+        for (name, (member, is_reaped)) in std::mem::take(&mut self.members) {
+            if let Some(kind) = change(self.reported.remove(&name), &member) {
+                by_kind.entry(kind).or_default().push(member.clone());
+            }
+            if is_reaped {
+                by_kind.entry("member-reap").or_default().push(member);
+            } else {
+                self.reported.insert(name, member);
             }
         }
+        // In alphabetical order, a member's failure or leave precedes its reaping.
         by_kind.iter().map(|(kind, members)| Call::members(kind, members)).collect()
+    }
+}
+
+/// Returns the type of the call that takes a handler from the reported record to the current one.
+fn change(reported: Option<Member>, member: &Member) -> Option<&'static str> {
+    match (reported, member.status) {
+        (Some(old), status) if old.status.is_live() && status.is_live() => {
+            let is_same = (old.addr, &old.tags) == (member.addr, &member.tags);
+            (!is_same).then_some("member-update")
+        }
+        (Some(old), status) if old.status == status => None,
+        (_, Status::Alive | Status::Leaving) => Some("member-join"),
+        (_, Status::Left) => Some("member-leave"),
+        (_, Status::Failed) => Some("member-failed"),
     }
 }
 
 fn user_call(event: &UserEvent) -> Call {
     Call::named("user", &event.name, event.time, &event.payload)
+}
+
+#[cfg(test)]
+mod tests {
+    use memberlist::memory::MemoryNetwork;
+    use memberlist_serf::{Config, Serf};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_window_reports_the_difference_to_the_last_reported_record() {
+        let transport = MemoryNetwork::new(1).bind(([10, 0, 0, 1], 7946).into()).unwrap();
+        let serf = Serf::start(transport, Config::new("web")).await.unwrap();
+        let record = |host: u8, role: &str, status| {
+            let mut member = serf.members().remove(0);
+            member.addr = ([10, 0, 0, host], 7946).into();
+            member.tags.insert("role".to_owned(), role.to_owned());
+            member.status = status;
+            member
+        };
+        let joined = |host, role| Event::Joined(record(host, role, Status::Alive));
+        let updated = |host, role| Event::Updated(record(host, role, Status::Alive));
+        let left = || Event::Left(record(1, "any", Status::Left));
+        let reaped = || Event::Reaped(record(1, "any", Status::Left));
+
+        let mut waiting = Waiting::default();
+        for (events, expected) in [
+            (vec![joined(1, "blue"), updated(1, "red")], "member-join 10.0.0.1 red"),
+            (vec![left(), joined(1, "red")], ""),
+            (vec![left(), joined(2, "red")], "member-update 10.0.0.2 red"),
+            (vec![left(), joined(2, "green")], "member-update 10.0.0.2 green"),
+            (vec![left()], "member-leave 10.0.0.1 any"),
+            (vec![reaped()], "member-reap 10.0.0.1 any"),
+            (vec![joined(1, "blue")], "member-join 10.0.0.1 blue"),
+            (vec![left(), reaped()], "member-leave 10.0.0.1 any, member-reap 10.0.0.1 any"),
+        ] {
+            for event in events {
+                assert!(waiting.add(event, Instant::now()).is_none());
+            }
+            let describe = |call: &Call| {
+                let input = String::from_utf8_lossy(&call.input);
+                let columns: Vec<_> = input.split('\t').collect();
+                format!("{} {} {}", call.kind, columns[1], columns[2])
+            };
+            let calls = waiting.take_due(Instant::now() + QUIET);
+            assert_eq!(calls.iter().map(describe).collect::<Vec<_>>().join(", "), expected);
+        }
+    }
 }

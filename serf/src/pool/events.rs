@@ -1,22 +1,34 @@
 //! Sends, receives and forwards user events, and tracks our own until they are sent.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 
-use super::Pool;
 use super::queue::Kind;
 use super::recent::TIMES;
+use super::{Action, Pool};
 use crate::event::{Event, UserEvent};
+use crate::member::{Member, Status};
 use crate::wire::{self, raw};
 
 /// How many Lamport times our own events may span while they are queued. Members ignore an event
 /// that is more than 512 behind their clock.
 const MAX_QUEUED_SPAN: u64 = 500;
+/// How many of our events wait for the pool's clock, and for how long. The oldest then get a time
+/// on our own clock.
+const MAX_HELD: usize = 500;
+const MAX_HOLD: Duration = Duration::from_secs(60);
 
-/// An event of this member that has no place on the pool's clock yet.
-pub(super) struct OwnEvent {
-    event: raw::UserEvent,
-    /// Whether our own subscribers already have it.
-    is_delivered: bool,
+/// Whether we know the pool's event clock. Until we do, we hold our events, because members ignore
+/// times from before their own join or window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum PoolClock {
+    /// The first attempt at the seeds is running, so another newcomer's clock doesn't count.
+    AwaitsSeeds,
+    /// No seed has responded in time, so any peer's clock counts.
+    AwaitsPeer,
+    /// We have a peer's clock, or no seeds to wait for.
+    Known,
 }
 
 fn to_event(raw::UserEvent { coalesce, time, name, payload }: raw::UserEvent) -> Event {
@@ -25,63 +37,78 @@ fn to_event(raw::UserEvent { coalesce, time, name, payload }: raw::UserEvent) ->
 }
 
 impl Pool {
-    pub(crate) fn send_event(&mut self, name: &str, payload: Bytes, coalesce: bool) {
+    pub(crate) fn send_event(&mut self, name: &str, payload: Bytes, coalesce: bool, now: Instant) {
         let name = Bytes::copy_from_slice(name.as_bytes());
-        let event = raw::UserEvent { coalesce, time: 0, name, payload };
-        let own = OwnEvent { event, is_delivered: false };
-        match &mut self.held_events {
-            Some(held) => held.push(own),
-            None => self.publish(own),
-        }
-        if !self.is_waiting_for_seeds {
-            self.deliver_held_events();
-        }
-    }
-
-    /// Holds our events until the first join has told us the pool's clock, since members ignore
-    /// times from before their own join or window.
-    pub(crate) fn hold_events(&mut self) {
-        self.held_events = Some(Vec::new());
-        self.is_waiting_for_seeds = true;
-    }
-
-    pub(crate) fn is_holding_events(&self) -> bool {
-        self.held_events.is_some()
-    }
-
-    pub(crate) fn release_events(&mut self) {
-        for event in self.held_events.take().into_iter().flatten() {
+        // The time of a held event is provisional.
+        let time = self.event_clock.now().saturating_add(self.held_events.len() as u64);
+        let event = raw::UserEvent { coalesce, time, name, payload };
+        self.events.push(to_event(event.clone()));
+        if self.is_holding_events() {
+            self.held_events.push_back((event, now));
+            self.expire_held_events(now);
+        } else {
             self.publish(event);
         }
     }
 
-    /// Keeps absent seeds from delaying our events. Until a peer has shown us its clock, only our
-    /// own subscribers get them, because the pool might ignore them as too old.
+    pub(crate) fn hold_events(&mut self) {
+        self.pool_clock = PoolClock::AwaitsSeeds;
+    }
+
+    pub(crate) fn is_holding_events(&self) -> bool {
+        self.pool_clock != PoolClock::Known
+    }
+
+    pub(crate) fn release_events(&mut self) {
+        self.pool_clock = PoolClock::Known;
+        for (event, _) in std::mem::take(&mut self.held_events) {
+            self.publish(event);
+        }
+    }
+
     pub(crate) fn stop_waiting_for_seeds(&mut self) {
-        self.is_waiting_for_seeds = false;
-        if self.old_events.has_merged_state {
+        if self.has_merged_state() {
             self.release_events();
-        }
-        self.deliver_held_events();
-    }
-
-    fn deliver_held_events(&mut self) {
-        for (time, own) in (self.event_clock.now()..).zip(self.held_events.iter_mut().flatten()) {
-            if !own.is_delivered {
-                own.is_delivered = true;
-                self.events.push(to_event(raw::UserEvent { time, ..own.event.clone() }));
-            }
+        } else if self.is_holding_events() {
+            self.pool_clock = PoolClock::AwaitsPeer;
         }
     }
 
-    fn publish(&mut self, OwnEvent { mut event, is_delivered }: OwnEvent) {
+    /// Publishes the held events that exceed a limit.
+    pub(crate) fn expire_held_events(&mut self, now: Instant) {
+        let expired = self.held_events.partition_point(|(_, since)| *since + MAX_HOLD <= now);
+        let count = expired.max(self.held_events.len().saturating_sub(MAX_HELD));
+        for (event, _) in self.held_events.drain(..count).collect::<Vec<_>>() {
+            self.trim_own_events();
+            self.publish(event);
+        }
+    }
+
+    fn publish(&mut self, mut event: raw::UserEvent) {
         event.time = self.event_clock.tick();
-        let message = wire::encode(&[raw::USER_EVENT], &event);
-        self.gossip_as(Kind::OwnEvent(event.time), message);
-        if is_delivered {
-            self.record_event(&event);
-        } else {
-            self.receive_event(event);
+        self.gossip_as(Kind::OwnEvent(event.time), wire::encode(&[raw::USER_EVENT], &event));
+        self.record_event(&event);
+    }
+
+    /// Sends events directly to `count` members while gossip can't keep up with them.
+    ///
+    /// With fewer copies instead, gossip would miss members, and at such a rate an event is
+    /// displaced before the next push/pull. The receivers are evenly spaced in name order from our
+    /// successor on, so each member gets these copies from as many others.
+    pub(super) fn relieve_gossip(&mut self, count: usize) {
+        let messages = self.queue.take_direct();
+        if messages.is_empty() {
+            return;
+        }
+        let is_peer = |member: &&Member| member.status == Status::Alive && member.name != self.name;
+        let mut peers: Vec<_> = self.members.iter().map(|it| &it.member).filter(is_peer).collect();
+        peers.sort_by_key(|member| member.name < self.name);
+
+        let count = count.min(peers.len());
+        for message in messages {
+            for to in (0..count).map(|index| peers[index * peers.len() / count].addr) {
+                self.actions.push(Action::Send { to, message: message.clone() });
+            }
         }
     }
 
@@ -96,12 +123,7 @@ impl Pool {
     pub(crate) fn is_busy(&self) -> bool {
         let now = self.event_clock.now();
         let is_at_risk = |time| (MAX_QUEUED_SPAN..=TIMES).contains(&now.saturating_sub(time));
-        self.held() as u64 >= MAX_QUEUED_SPAN
-            || self.queue.own_events().any(|(time, _)| is_at_risk(time))
-    }
-
-    fn held(&self) -> usize {
-        self.held_events.as_ref().map_or(0, Vec::len)
+        !self.is_holding_events() && self.queue.own_events().any(|(time, _)| is_at_risk(time))
     }
 
     /// Keeps a lone member's backlog from making it busy once it has a peer, which gets the older
@@ -125,7 +147,7 @@ impl Pool {
     }
 
     pub(crate) fn unsent_events(&self) -> usize {
-        self.held() + self.queue.own_events().filter(|(_, sent)| *sent == 0).count()
+        self.held_events.len() + self.queue.own_events().filter(|(_, sent)| *sent == 0).count()
     }
 
     pub(crate) fn has_own_event_above(&self, packet_bytes: usize) -> bool {

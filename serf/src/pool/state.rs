@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Pool;
+use super::events::PoolClock;
 use crate::member::Status;
 use crate::wire::{self, raw};
 
@@ -30,19 +31,9 @@ pub(crate) struct OldEvents {
     /// We restarted from a snapshot and haven't joined a seed yet. That join must deliver the
     /// events that we missed.
     pub(crate) is_catching_up: bool,
-    pub(super) has_merged_state: bool,
 }
 
 impl OldEvents {
-    /// Returns whether to drop gossiped events, because we can't tell which are old until the
-    /// seed's state arrives.
-    ///
-    /// Gossip can overtake that state. New events aren't lost, since members retransmit them and
-    /// include them in push/pulls.
-    pub(super) fn awaits_first_state(&self) -> bool {
-        self.at_first_join && !self.is_catching_up && !self.has_merged_state
-    }
-
     /// Records that we joined a seed, and returns whether to skip its old events.
     fn join_seed(&mut self) -> bool {
         let is_first = std::mem::take(&mut self.at_first_join);
@@ -52,6 +43,20 @@ impl OldEvents {
 }
 
 impl Pool {
+    pub(super) fn has_merged_state(&self) -> bool {
+        self.past_events.expected_since.is_some()
+    }
+
+    /// Returns whether to drop gossiped events, because we can't tell which are old until the
+    /// seed's state arrives.
+    ///
+    /// Gossip can overtake that state. New events aren't lost, since members retransmit them and
+    /// include them in push/pulls.
+    pub(super) fn awaits_first_state(&self) -> bool {
+        let OldEvents { at_first_join, is_catching_up, .. } = self.old_events;
+        at_first_join && !is_catching_up && !self.has_merged_state()
+    }
+
     /// Encodes our push/pull state. The same state always gives the same bytes.
     pub(crate) fn local_state(&self) -> Bytes {
         let events = self.past_events.iter();
@@ -84,7 +89,6 @@ impl Pool {
         self.event_clock.witness(state.event_time.saturating_sub(1));
         self.query_clock.witness(state.query_time.saturating_sub(1));
         self.merge_members(&state, sender, now);
-        self.old_events.has_merged_state = true;
         self.past_events.expected_since.get_or_insert(state.event_time.max(1));
         if sender == Sender::Seed && self.old_events.join_seed() {
             self.past_events.since = self.past_events.since.max(state.event_time);
@@ -95,7 +99,7 @@ impl Pool {
             }
         }
         // Another newcomer's clock tells us nothing, so it only counts if no seed is expected.
-        if state.event_time > 1 || !self.is_waiting_for_seeds {
+        if state.event_time > 1 || self.pool_clock == PoolClock::AwaitsPeer {
             self.release_events();
         }
     }

@@ -80,7 +80,7 @@ impl Net {
 #[test]
 fn each_member_gets_an_event_once() {
     let mut net = Net::new(5);
-    net.pools[0].send_event("deploy", "v7".into(), false);
+    net.pools[0].send_event("deploy", "v7".into(), false, net.now);
     net.settle();
     for i in 0..5 {
         let events = net.events(i);
@@ -178,7 +178,7 @@ fn a_failed_member_can_be_removed() {
 fn a_new_member_gets_earlier_events_with_the_state() {
     let mut net = Net::new(2);
     for text in ["one", "two"] {
-        net.pools[0].send_event(text, Bytes::new(), false);
+        net.pools[0].send_event(text, Bytes::new(), false, net.now);
     }
     let (state, now) = (net.pools[0].local_state(), net.now);
     net.pools[1].merge_state(&state, Sender::Member, now);
@@ -217,7 +217,7 @@ fn a_query_without_a_valid_address_is_counted_and_not_delivered() {
 #[test]
 fn a_node_that_joins_this_one_first_does_not_make_old_events_run() {
     let mut net = Net::new(3);
-    net.pools[0].send_event("old", Bytes::new(), false);
+    net.pools[0].send_event("old", Bytes::new(), false, net.now);
     let [seed, joiner] = [0, 1].map(|i| net.pools[i].local_state());
     net.pools[2].old_events.at_first_join = true;
     net.pools[2].merge_state(&joiner, Sender::Joiner, net.now);
@@ -225,7 +225,7 @@ fn a_node_that_joins_this_one_first_does_not_make_old_events_run() {
     assert_eq!(net.events(2), []);
 
     // A later join of the seeds heals a split. The events of the other side are new.
-    net.pools[0].send_event("missed", Bytes::new(), false);
+    net.pools[0].send_event("missed", Bytes::new(), false, net.now);
     let seed = net.pools[0].local_state();
     net.pools[2].merge_state(&seed, Sender::Seed, net.now);
     assert!(matches!(&net.events(2)[..], [Event::User(event)] if event.name == "missed"));
@@ -236,13 +236,13 @@ fn gossip_that_overtakes_the_state_of_the_seed_runs_no_old_event() {
     for (sender, expected) in [(Sender::Seed, 0), (Sender::Joiner, 1), (Sender::Member, 1)] {
         let mut net = Net::new(2);
         net.pools[1].old_events.at_first_join = true;
-        net.pools[0].send_event("old", Bytes::new(), false);
+        net.pools[0].send_event("old", Bytes::new(), false, net.now);
         net.settle();
         let state = net.pools[0].local_state();
         net.pools[1].merge_state(&state, sender, net.now);
         assert_eq!(net.events(1).len(), expected, "{sender:?}");
 
-        net.pools[0].send_event("new", Bytes::new(), false);
+        net.pools[0].send_event("new", Bytes::new(), false, net.now);
         net.settle();
         assert!(matches!(&net.events(1)[..], [Event::User(event)] if event.name == "new"));
     }

@@ -8,7 +8,7 @@ use memberlist_serf::wire::{Message, UserEvent};
 use memberlist_serf::{Event, QueryOptions, SendError, Serf, Status};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::net::{
     BOUND, Events, GOSSIP_TIME, Net, Node, addr, config, leave, run_push_pulls, tags, wait_for,
@@ -164,6 +164,44 @@ async fn every_accepted_event_of_a_burst_arrives() {
     a_burst_reaches::<4>().await;
 }
 
+/// Sends events at a steady rate, and returns the median delay of their deliveries.
+async fn median_delay<const N: usize>(rate: u32, len: usize) -> Duration {
+    let all = Net::new().pool::<N>().await;
+    let (began, count) = (Instant::now(), 40 * rate);
+    let due = move |number: u32| began + Duration::from_secs(1) * number / rate;
+    let receive = |node: &Node| {
+        let mut events = node.subscribe();
+        tokio::spawn(async move {
+            let mut delays = Vec::new();
+            while delays.len() < count as usize {
+                if let Event::User(event) = events.next().await.unwrap() {
+                    delays.push(due(event.name.parse().unwrap()).elapsed());
+                }
+            }
+            delays
+        })
+    };
+    let receivers: Vec<_> = all[1..].iter().map(receive).collect();
+    for number in 0..count {
+        sleep_until(due(number)).await;
+        all[0].send_event(&number.to_string(), vec![7; len]).unwrap();
+    }
+
+    let mut delays = Vec::new();
+    for receiver in receivers {
+        // There are no push/pulls, so gossip itself must reach everyone.
+        delays.extend(timeout(BOUND, receiver).await.expect("an event is lost").unwrap());
+    }
+    delays.sort();
+    delays[delays.len() / 2]
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_events_beyond_the_capacity_of_gossip_arrive_promptly() {
+    assert!(median_delay::<5>(15, 400).await < Duration::from_millis(500));
+    assert!(median_delay::<12>(20, 200).await < Duration::from_millis(500));
+}
+
 fn send_events(node: &Node, count: usize, len: usize) {
     for number in 0..count {
         node.send_event(&number.to_string(), vec![7; len]).unwrap();
@@ -302,8 +340,7 @@ async fn events_from_before_the_first_join_reach_an_old_pool_once() {
     net.0.set_link(addr(1), addr(2), crate::net::delayed(20));
     config.memberlist.seeds = [1, 4, 5].map(|host| addr(host).to_string()).into();
     let (job, mut own) = net.start_recorded(2, config).await;
-    let accepted = (0..1000).filter(|it| job.send_event(&it.to_string(), "").is_ok()).count();
-    assert_eq!(accepted, 500);
+    send_events(&job, 500, 0);
     job.leave(BOUND).await.unwrap();
     sleep(GOSSIP_TIME).await;
     assert_eq!(events.names().await.len(), 500);
@@ -443,6 +480,46 @@ async fn start_with_seeds(net: &Net, seeds: &[u8]) -> Node {
     let mut config = config(5);
     config.memberlist.seeds = seeds.iter().map(|host| addr(*host).to_string()).collect();
     net.start(5, config).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_from_while_the_seeds_are_down_reach_an_old_pool() {
+    let net = Net::new();
+    let job = start_with_seeds(&net, &[9]).await;
+    let mut own = Events::of(&job);
+    job.send_event("up", "").unwrap();
+    assert_eq!(own.names().await, ["up"]);
+    sleep(Duration::from_secs(20)).await;
+
+    let seed = net.start(9, config(9)).await;
+    send_events(&seed, 600, 0);
+    let mut events = Events::of(&seed);
+    sleep(BOUND).await;
+    assert_eq!(events.names().await, ["up"]);
+    assert!(!own.names().await.contains(&"up".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_beyond_the_limits_of_the_hold_are_old_for_a_later_joiner() {
+    for (seconds, held) in [(58, 700..1200), (62, 0..0)] {
+        let net = Net::new();
+        let founder = start_with_seeds(&net, &[9]).await;
+        let mut own = Events::of(&founder);
+        send_events(&founder, 1200, 0);
+        assert_eq!(own.names().await.len(), 1200);
+        sleep(Duration::from_secs(seconds)).await;
+
+        let mut config = config(2);
+        config.ignore_old_events = true;
+        let (joiner, mut events) = net.start_recorded(2, config).await;
+        joiner.join(addr(5)).await.unwrap();
+        sleep(BOUND).await;
+        let mut numbers: Vec<u32> =
+            events.names().await.iter().map(|name| name.parse().unwrap()).collect();
+        numbers.sort_unstable();
+        assert_eq!(numbers, held.collect::<Vec<_>>(), "after {seconds} s");
+        assert!(own.names().await.is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]

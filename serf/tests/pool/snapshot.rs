@@ -132,6 +132,32 @@ async fn the_snapshot_follows_the_alive_members_and_a_restart_continues_its_cloc
 
 /// Serf: `TestSnapshotter_forceCompact`.
 #[tokio::test(start_paused = true)]
+async fn only_the_first_subscriber_after_a_restart_gets_the_events_since_the_start() {
+    let net = Net::new();
+    let file = File::new();
+    let [first, second] = used_pool(&net, file.config()).await;
+    assert!(Events::of(&second).names().await.is_empty(), "this was no restart");
+    second.shutdown().await;
+    first.send_event("missed", "").unwrap();
+    sleep(GOSSIP_TIME).await;
+
+    let second = net.start(2, file.config()).await;
+    sleep(GOSSIP_TIME).await;
+    assert_eq!(Events::of(&second).names().await, ["missed"]);
+    assert!(Events::of(&second).names().await.is_empty());
+    second.shutdown().await;
+
+    let second = net.start(2, file.config()).await;
+    for _ in 0..7 {
+        sleep(GOSSIP_TIME * 3).await;
+        (0..300).for_each(|_| first.send_event("many", "").unwrap());
+    }
+    sleep(GOSSIP_TIME * 3).await;
+    let events = Events::of(&second).take().await;
+    assert!(matches!(events[..3], [Event::Joined(_), Event::Joined(_), Event::Missed(52..)]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_snapshot_does_not_grow_with_events_and_queries() {
     let file = File::new();
     let node = Net::new().start(2, file.config()).await;
