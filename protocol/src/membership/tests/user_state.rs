@@ -131,14 +131,20 @@ fn a_user_state_names_its_sender() {
 }
 
 #[test]
-fn a_repair_goes_to_the_very_next_member_first_even_if_that_has_just_refuted() {
-    let mut one = SingleNode::with_members(quiet(), 8);
-    let (now, settled_at) = (one.now + secs(10), one.now + secs(5));
-    let next_two = one.machine.select(now).repair_successors(settled_at);
-    assert_eq!(next_two.len(), 2);
+fn a_repair_goes_from_a_returned_member_to_the_very_next_even_if_that_has_just_refuted() {
+    let mut config = quiet();
+    (config.push_pull_interval, config.delta_sync) = (secs(3600), true);
+    config.probe_interval = Duration::ZERO;
+    let mut one = SingleNode::with_members(config, 30);
+    let next = one.machine.select(one.now).repair_successors(one.now)[0];
+    let next = one.machine.members.at(next).id.clone();
+    one.machine.members.get_mut(next.as_str()).unwrap().since = one.now + secs(1);
 
-    let name = one.machine.members.at(next_two[0]).id.clone();
-    one.machine.members.get_mut(name.as_str()).unwrap().since = now;
-    let successors = one.machine.select(now).repair_successors(settled_at);
-    assert_eq!((&successors[..2], successors.len()), (&next_two[..], 3));
+    one.machine.members.get_mut("n1").unwrap().is_silent = true;
+    one.machine.repair_if_silent(&id(1), one.now);
+    for expected in [id(1), next] {
+        let request = one.machine.poll_stream_request().unwrap();
+        assert_eq!(request.to.name, Some(expected));
+        end(&mut one, &request, StreamResponse::Repaired { has_sent: true, has_received: true });
+    }
 }

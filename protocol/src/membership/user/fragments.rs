@@ -31,22 +31,22 @@ pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
 /// ones are empty.
 pub(super) type Fragments = BTreeMap<(RunKey, u64), (Instant, Vec<Vec<u8>>)>;
 
-/// Splits one of our broadcasts, whose encoding takes `len` bytes. Returns nothing if it fits a
+/// Splits one of our broadcasts, whose encoding takes `len` bytes. Returns `None` if it fits a
 /// packet, or if members must pull it.
-pub(super) fn split(io: &mut Io, whole: Broadcast<'_>, len: usize) -> Vec<Encoded> {
-    let payload = whole.payload;
+pub(super) fn split(io: &mut Io, whole: Broadcast<'_>, len: usize) -> Option<Vec<Encoded>> {
+    let Broadcast { payload, fanout, .. } = whole;
     // The index and the count take two more bytes.
     let room = io.safe_part_bytes().saturating_sub(len - payload.len() + 2);
-    if len <= io.largest_part_bytes() || payload.len() > MAX_BYTES || room == 0 {
-        return Vec::new();
+    if len <= io.largest_part_bytes() || fanout == 0 || payload.len() > MAX_BYTES || room == 0 {
+        return None;
     }
 
     // Equal pieces usually leave room for a member whose outer layers are longer than ours.
     let pieces = payload.chunks(payload.len().div_ceil(payload.len().div_ceil(room)));
-    let Ok(count) = u8::try_from(pieces.len()) else { return Vec::new() };
+    let count = u8::try_from(pieces.len()).ok()?;
     let parts = pieces.map(|payload| Broadcast { payload, ..whole });
     let encode = |(part, index)| io.encode(&Message::Fragment(Fragment { index, count, part }));
-    parts.zip(0..count).map(encode).collect()
+    Some(parts.zip(0..count).map(encode).collect())
 }
 
 impl Membership {
