@@ -164,6 +164,22 @@ fn the_dashboard_names_only_the_nodes_with_a_problem() {
 
 #[test]
 #[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_shows_one_line_for_a_node_whose_pod_has_restarted() {
+    for (title, metric) in [
+        ("Alive members, as each node sees them", "memberlist_members{state='alive',"),
+        ("Health score", "memberlist_health_score{"),
+        ("View not confirmed", "memberlist_view_unconfirmed{"),
+    ] {
+        let series = json!([
+            {"series": format!("{metric}node='a',instance='old'}}"), "values": "1+0x50"},
+            {"series": format!("{metric}node='a',instance='new'}}"), "values": "_x51 1+0x9"},
+        ]);
+        assert_sample(&series, &panel_query(title, "{{node}}"), "{node='a'}", 1);
+    }
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
 fn the_dashboard_ignores_the_queue_of_a_lone_node() {
     let series = json!([
         {"series": "memberlist_members{node='lone',state='alive'}", "values": "1+0x60"},
