@@ -22,7 +22,8 @@ impl<T: Transport> Memberlist<T> {
     /// A node is ready once it has joined. It's also ready if no seed responds, since it may be the
     /// cluster's first node, and after its peers have left or crashed. For alerts, use
     /// [`health`](Self::health) instead. A new node isn't ready if a seed responds but the join
-    /// fails, for example because a state is too large.
+    /// fails, for example because a state is too large. Go nodes reject a node silently, so that
+    /// only shows after two periodic push/pulls.
     ///
     /// A lone node whose seeds are all names that have never resolved isn't ready for its first
     /// 35 s, because DNS may have cached a failed lookup. It retries at least every 2 s meanwhile.
@@ -43,7 +44,7 @@ impl<T: Transport> Memberlist<T> {
         let is_cut_off = (findings.iter())
             .any(|it| matches!(it, Finding::Isolated { .. } | Finding::LostAllMembers { .. }));
         let shuts_out = |finding: &Finding| match finding {
-            Finding::NameLost { .. } | Finding::InvalidSeeds(_) => true,
+            Finding::NameLost { .. } | Finding::InvalidSeeds(_) | Finding::NotListed => true,
             Finding::WrongKey(_) | Finding::Certificate(_) => is_cut_off,
             _ => false,
         };

@@ -503,3 +503,12 @@ fn five_minutes_without_a_common_join_key_make_the_node_unhealthy() {
     assert!(is_healthy_after(&mut one, 299));
     assert!(!is_healthy_after(&mut one, 1));
 }
+
+#[test]
+fn a_member_that_has_left_is_explained_as_such() {
+    let mut net = healthy(3);
+    net.call(2, |machine, now| machine.leave(now));
+    net.run(ms(1205));
+    let text = explanation(&net, 0, 2);
+    assert!(text.starts_with("n2 at 10.0.0.3:7946 left 1.2 s ago (incarnation"), "{text}");
+}

@@ -262,6 +262,8 @@ fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_reco
         assert_eq!(marks(&net), expected);
     }
     assert_eq!(net.hosts[0].machine.gauges(net.now).unsteady_members, 1);
+    let text = net.hosts[0].machine.explain("n1", net.now).unwrap().to_string();
+    assert!(text.contains("It is not steady") && text.contains("happened for 5"), "{text}");
     net.run(secs(270));
     assert_eq!(marks(&net), 6);
     net.run(secs(30));

@@ -84,6 +84,11 @@ fn the_state_contains_the_next_rotation_and_a_broken_key_file() {
 
     std::fs::write(&file, "no key").unwrap();
     until_key("the error", |key| key["reload_error"].is_string());
+    until(&http, "/state.json", "the finding", |answer| {
+        answer.json()["stats"]["health"]["findings"]
+            .to_string()
+            .contains("key file is not in effect")
+    });
     std::fs::write(&file, memberlist_tests::program::KEY).unwrap();
     until_key("the recovery", |key| key["reload_error"].is_null());
 }

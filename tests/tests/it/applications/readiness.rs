@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::protocol::ExchangeError;
-use memberlist::{Builder, Bytes, Config, Delegate, Encryption, NotReady, WaitError, WireFormat};
+use memberlist::protocol::{ExchangeError, Node, Refusal};
+use memberlist::{
+    Builder, Bytes, Config, Delegate, Encryption, Finding, NotReady, WaitError, WireFormat,
+};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::keyring;
 use memberlist_tests::{Cluster, Setup, TestNode};
@@ -456,5 +458,53 @@ async fn the_wait_includes_the_merge_of_the_seeds_state() {
         .await;
         drop(release);
         node.wait_until_ready(LONG).await.unwrap();
+    }
+}
+
+/// Like Consul, silently ignores nodes from another data centre.
+struct OneDataCentre;
+
+impl Delegate for OneDataCentre {
+    fn admit_alive(&self, node: &Node) -> Result<(), Refusal> {
+        if node.meta == "other" { Err(Refusal("wrong data centre".to_owned())) } else { Ok(()) }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_gos_format_a_node_that_its_peers_never_list_is_not_ready() {
+    let cluster = Cluster::in_memory(1);
+    let builder = |name: &str| {
+        let mut config = Config::lan(name);
+        config.protocol.wire_format = WireFormat::Hashicorp;
+        Builder::new(config)
+    };
+    let server = cluster.start_at(addr(0), builder("server").delegate(OneDataCentre)).await;
+    let admitted = cluster.start_at(addr(1), builder("admitted").delegate(OneDataCentre)).await;
+    admitted.join(addr(0)).await.unwrap();
+    // Unlike Go, our nodes refuse such a join, so a third node reveals them and then goes.
+    let rejected = cluster.start_at(addr(2), builder("rejected")).await;
+    rejected.update_meta("other").await.unwrap();
+    let helper = cluster.start_at(addr(3), builder("helper")).await;
+    helper.join(addr(0)).await.unwrap();
+    rejected.join(addr(3)).await.unwrap();
+    helper.leave(LONG).await.unwrap();
+    helper.shutdown().await;
+
+    sleep(70 * SECOND).await;
+    assert_eq!((server.member_count(), rejected.member_count()), (2, 3));
+    assert_eq!(rejected.readiness().await, Err(NotReady::ShutOut(Finding::NotListed)));
+    assert!(!rejected.health().await.unwrap().is_healthy());
+
+    rejected.update_meta("same").await.unwrap();
+    sleep(40 * SECOND).await;
+    // Both sides of a long partition reap each other, which is no rejection.
+    cluster.network().partition(&[addr(0)], &[addr(1), addr(2)]);
+    sleep(LONG).await;
+    cluster.network().heal();
+    for _ in 0..120 {
+        for node in [&server, &admitted, &rejected] {
+            assert_eq!(node.readiness().await, Ok(()));
+        }
+        sleep(SECOND).await;
     }
 }

@@ -79,7 +79,7 @@ async fn healthy_members_are_explained_and_non_members_are_not() {
     assert!(explanation(&nodes[0], "n0").await.contains("this node itself"));
     nodes[1].leave(Duration::from_secs(10)).await.unwrap();
     until_state(&[&nodes[0]], "n1", NodeState::Left).await;
-    assert!(explanation(&nodes[0], "n1").await.contains("left the cluster"));
+    assert!(explanation(&nodes[0], "n1").await.contains(&format!("{} left ", nodes[1].addr())));
     nodes[0].shutdown().await;
     assert!(nodes[0].explain("n1").await.is_err() && nodes[0].health().await.is_err());
 }

@@ -148,6 +148,10 @@ async fn unusable_renewals_are_refused(setup: Setup) {
     let mut assert_refused = async |cause: &str| {
         let error = within("a reload", reloads.recv()).await.unwrap().unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
+        let health = a.health().await.unwrap();
+        let finding = memberlist::Finding::CertificatesNotReloaded(error.as_str().into());
+        assert!(health.findings.contains(&finding) && !health.is_healthy(), "{health}");
+        assert_eq!(a.readiness().await, Ok(()));
         assert_eq!(a.transport().certificate_status().unwrap().reload_error, Some(error));
         a.send_reliable("b", "still a member").await.unwrap();
     };
