@@ -3,6 +3,8 @@
 const MAX_EVENTS = 200, PLOT_SECONDS = 120, SVG = "http://www.w3.org/2000/svg";
 // Above this number, the browser lays out only the rows that are in view.
 const MANY_MEMBERS = 200;
+// The longest IPv4 address with a port.
+const IPV4_CHARS = 21;
 // The agent sends a message every second.
 const SILENT_MS = 5000, RETRY_MS = 2000, MAX_PATIENCE_MS = 30000, GAP_SECONDS = 3;
 const $ = (id) => document.getElementById(id);
@@ -68,9 +70,10 @@ function metaOf(member) {
 // ---- members
 
 function rowOf(name) {
-  const row = element("tr", "member"), button = element("button", "", name);
+  const row = element("tr", "member"), button = element("button", "keeps-end"), addr = element("span");
+  button.append(element("span", "", name));
   row.dataset.name = name;
-  const cells = [["", ""], ["state", ""], ["number", "since"], ["mono", "at"], ["number", "round trip"],
+  const cells = [["", ""], ["state", ""], ["number", "since"], ["mono keeps-end", "at"], ["number", "round trip"],
     ["zone", "zone"], ["meta mono", ""]].map(([className, label]) => {
     const cell = element("td", className);
     if (label) cell.dataset.label = label;
@@ -80,20 +83,25 @@ function rowOf(name) {
   button.type = "button";
   button.setAttribute("aria-expanded", "false");
   cells[0].append(button);
+  cells[3].append(addr);
   const state = element("span"), word = element("span", "sign");
   state.append(word);
   const steadiness = element("span", "own suspect");
   cells[1].append(state, steadiness);
   // Dragging over a row selects its text, and ends with a click too.
   row.addEventListener("click", (click) => {
-    if (click.target === button || window.getSelection().isCollapsed) toggle(name);
+    if (button.contains(click.target) || window.getSelection().isCollapsed) toggle(name);
   });
-  return { row, button, state, word, steadiness, cells, why: null };
+  return { row, button, state, word, steadiness, addr, cells, why: null };
 }
 
 // Returns the key by which `order` is sorted: troubled members first, and then by name.
 function keyOf({ name, state, steady }) {
   return (state === "suspect" || state === "dead" || !steady ? "0" : "1") + name;
+}
+
+function isInView({ row, why }) {
+  return !row.hidden && row.getBoundingClientRect().top < innerHeight && why.getBoundingClientRect().bottom > 0;
 }
 
 // Returns the index of a key in `order`, or the index at which to insert it.
@@ -114,31 +122,38 @@ function place(entry) {
   const at = indexOf(key);
   // Moving an element takes its focus away.
   const hasFocus = document.activeElement === entry.button;
+  const isWatched = entry.why && isInView(entry);
   $("members").insertBefore(entry.row, order[at]?.row ?? null);
   if (hasFocus) entry.button.focus({ preventScroll: true });
   if (entry.why) entry.row.after(entry.why);
+  if (isWatched) for (const part of [entry.why, entry.row]) part.scrollIntoView({ block: "nearest" });
   order.splice(at, 0, entry);
 }
 
-function put(member) {
+// `isRemoved` is set if the node's table no longer has the member.
+function put(member, isRemoved = false) {
   const entry = members.get(member.name) || rowOf(member.name);
   members.set(member.name, entry);
   entry.member = member;
-  entry.since = performance.now() - 1000 * member.since_seconds;
+  entry.isRemoved = isRemoved;
+  entry.since = member.since_seconds === null ? null : performance.now() - 1000 * member.since_seconds;
   show(entry);
 }
 
 function show(entry) {
   const { member, cells } = entry;
   place(entry);
-  entry.row.hidden = !member.name.toLowerCase().includes($("filter").value.trim().toLowerCase());
+  const wanted = $("filter").value.trim().toLowerCase();
+  // A member that the node no longer lists only appears on request.
+  const isOmitted = member.listed === false && !wanted && !entry.why;
+  entry.row.hidden = isOmitted || !member.name.toLowerCase().includes(wanted);
   if (entry.why) entry.why.hidden = entry.row.hidden;
   entry.state.className = member.state;
   setText(entry.word, member.state);
   setText(entry.steadiness, member.steady ? "" : "not steady");
   entry.steadiness.hidden = member.steady;
-  setText(cells[2], span((performance.now() - entry.since) / 1000));
-  setText(cells[3], member.addr);
+  setText(cells[2], entry.since === null ? "" : span((performance.now() - entry.since) / 1000));
+  setText(entry.addr, member.addr);
   const rtt = entry.rtt !== undefined && member.state === "alive" ? roundTrip(entry.rtt) : "";
   setText(cells[4], member.name === own ? "this node" : rtt);
   cells[4].classList.toggle("dim", member.name === own);
@@ -149,18 +164,20 @@ function show(entry) {
 
 // Shares the table's width among the columns, by the estimated pixels of their longest text.
 function sizeColumns() {
-  const longest = (field) => order.reduce((most, { member }) => Math.max(most, member[field]?.length ?? 0), 0);
+  const shown = order.filter(({ member, row }) => member.listed !== false || !row.hidden);
+  const longest = (field) => shown.reduce((most, { member }) => Math.max(most, member[field]?.length ?? 0), 0);
   const { style } = $("members").parentElement;
   style.setProperty("--name", Math.min(longest("name"), 48) * 9 + 38 + "fr");
-  style.setProperty("--state", order.every(({ member }) => member.steady) ? "92px" : "166px");
+  style.setProperty("--state", shown.every(({ member }) => member.steady) ? "92px" : "166px");
   style.setProperty("--addr", longest("addr") * 8 + 10 + "fr");
+  style.setProperty("--min-addr", Math.min(longest("addr"), IPV4_CHARS) * 8 + 10 + "px");
   style.setProperty("--zone", (longest("zone") && Math.min(longest("zone"), 24) * 8 + 12) + "fr");
 }
 
 function showAll() {
-  sizeColumns();
   $("members").classList.toggle("many", members.size > MANY_MEMBERS);
   members.forEach(show);
+  sizeColumns();
   $("no-match").hidden = members.size === 0 || order.some(({ row }) => !row.hidden);
   setText($("no-match"), `No member's name contains "${$("filter").value.trim()}".`);
 }
@@ -172,6 +189,15 @@ function forget(name) {
   entry.row.remove();
   members.delete(name);
   order.splice(indexOf(entry.key), 1);
+}
+
+let removedNames = new Set();
+
+// Keeps the rows of those removed members that the agent still reports. It omits an unchanged list.
+function keepRemoved(removed) {
+  if (removed) removedNames = new Set(removed.map(({ name }) => name));
+  for (const member of removed ?? []) put(member, true);
+  for (const [name, { isRemoved }] of members) if (isRemoved && !removedNames.has(name)) forget(name);
 }
 
 function toggle(name) {
@@ -196,6 +222,7 @@ $("filter").addEventListener("input", showAll);
 
 const NO_RESPONSE = "the agent doesn't respond";
 const loading = new WeakSet();
+const isPlain = (response) => (response.headers.get("content-type") || "").startsWith("text/plain");
 
 // Returns a box with a member's explanation, which stays current while it is in the page.
 function explanationOf(name) {
@@ -213,9 +240,8 @@ async function explain(box) {
   try {
     const path = "explain/" + encodeURIComponent(box.dataset.member);
     const response = await fetch(path, { signal: AbortSignal.timeout(patience) });
-    const isPlain = (response.headers.get("content-type") || "").startsWith("text/plain");
     // A name such as ".." leads to another page.
-    if (response.status < 500) text = isPlain ? await response.text() : "the agent cannot explain a member with this name";
+    if (response.status < 500) text = isPlain(response) ? await response.text() : "the agent cannot explain a member with this name";
   } catch {
     // The request has failed or timed out.
   }
@@ -281,8 +307,8 @@ function changed(change) {
     put(change);
     const { why } = members.get(change.name);
     if (why) explain(why.querySelector(".words"));
-  } else if (change.event === "forgotten") {
-    forget(change.name);
+  } else if (change.event === "forgotten" && members.has(change.name)) {
+    members.get(change.name).isRemoved = true;
   }
   list(change, new Date());
 }
@@ -334,12 +360,21 @@ function sample(plot, now, rates) {
   const top = Math.max(1, ...plot.lines.flatMap((line) => line.points.map(({ rate }) => rate))) * 1.1;
   for (const { line, points } of plot.lines) {
     const steps = points.map(({ at, rate }, index) => {
-      const command = at - points[index - 1]?.at <= GAP_SECONDS ? "L" : "M";
+      const command = at - points[index - 1]?.at <= GAP_SECONDS && !points[index - 1].isLast ? "L" : "M";
       return command + (PLOT_SECONDS - now + at).toFixed(1) + "," + (99 - 98 * rate / top).toFixed(1);
     });
     line.setAttribute("d", steps.join(" "));
   }
   setText(plot.top, short(top) + (plot.unit && " " + plot.unit));
+}
+
+// Moves the points to the clock of an agent that has started this many seconds after the last one.
+function restartPlots(seconds) {
+  last = null;
+  for (const { points } of plots.flatMap(({ lines }) => lines)) {
+    for (const point of points) point.at -= seconds;
+    if (points.length > 0) points.at(-1).isLast = true;
+  }
 }
 
 function showTraffic(stats) {
@@ -378,12 +413,10 @@ function showKey(key) {
   setText($("key"), `Key ${key.fingerprint} has been in use for ${span(key.age_seconds)}.${next}`);
 }
 
-// Shows the findings and a broken key file above the members, whose table may be long.
-function showProblems({ health, key }) {
-  const problems = [...health.findings];
-  if (key && key.reload_error) problems.push("the changed key file is not in effect: " + key.reload_error);
-  $("attention").hidden = problems.length === 0;
-  setLines($("problems"), problems.join("\n"));
+// Shows the findings above the members, whose table may be long.
+function showProblems({ health }) {
+  $("attention").hidden = health.findings.length === 0;
+  setLines($("problems"), health.findings.join("\n"));
 }
 
 function counted(stats) {
@@ -403,6 +436,7 @@ function counted(stats) {
   const drops = Object.entries(stats.drops).map(([reason, count]) => reason.replaceAll("_", " ") + " " + count);
   const dropped = drops.length ? "Dropped since the start: " + drops.join(", ") : "Nothing was dropped since the start.";
   setText($("drops"), dropped);
+  keepRemoved(stats.removed);
   const rtts = new Map(stats.rtt_ms);
   members.forEach((entry, name) => {
     entry.rtt = rtts.get(name);
@@ -413,21 +447,29 @@ function counted(stats) {
   showTraffic(stats);
 }
 
+let startedAt = null, hasRestarted = false;
+
 function everything(state) {
   own = state.node.name;
   document.title = clean(own) + " – memberlist";
   setText($("name"), own);
   setText($("about"), state.node.addr + " over " + state.node.transport
     + (state.node.cluster && " · cluster " + state.node.cluster) + " · memberlist " + state.node.version);
-  if (last && state.stats.at_seconds < last.at_seconds) last = null;
-  const present = new Set(state.members.map((member) => member.name));
+  const started = Date.parse(state.node.started_at);
+  if (startedAt !== null && started !== startedAt) {
+    hasRestarted = true;
+    restartPlots((started - startedAt) / 1000);
+  }
+  startedAt = started;
+  const present = new Set([...state.members, ...state.stats.removed].map((member) => member.name));
   for (const name of [...members.keys()]) if (!present.has(name)) forget(name);
-  state.members.forEach(put);
+  for (const member of state.members) put(member);
   counted(state.stats);
   // A tab gets a snapshot whenever it is shown again, which must not close open events.
   const labelOf = (button) => button.parentElement.querySelector(".word").textContent + " " + button.textContent;
   const opened = new Set([...$("events").querySelectorAll("[aria-expanded=true]")].map(labelOf));
   $("events").replaceChildren();
+  if (hasRestarted) note(new Date(Date.now() - 1000 * state.stats.at_seconds), "restart", own, "", "suspect");
   for (const change of state.recent) list(change, new Date(Date.now() - 1000 * change.ago_seconds));
   for (const button of $("events").querySelectorAll("button")) if (opened.delete(labelOf(button))) button.click();
   if (state.missed > 0) {
@@ -471,23 +513,24 @@ function reconnect(word = "no response", cause = "The agent doesn't respond.") {
   showLink(word, `${cause}${since} Retrying.`);
 }
 
-// An `EventSource` hides the response that has failed it, so this repeats the request.
-async function isFull() {
+// Returns why the agent refuses the stream, as arguments for `reconnect`. An `EventSource` hides the
+// response that has failed it, so this repeats the request.
+async function refusal() {
   try {
     const response = await fetch("events", { signal: AbortSignal.timeout(SILENT_MS) });
-    if (!response.ok) return (await response.text()).startsWith("too many viewers");
-    await response.body.cancel();
+    const text = !response.ok && isPlain(response) ? (await response.text()).trim() : "";
+    if (text.startsWith("too many viewers")) return ["too many viewers", "The agent has too many viewers, so close another one."];
+    if (text && response.status === 403) return ["refused", `The agent refuses the request: ${text}.`];
+    if (response.ok) await response.body.cancel();
   } catch {
     // The agent is down.
   }
-  return false;
+  return [];
 }
 
 async function failed({ target }) {
-  const isRefused = target.readyState === EventSource.CLOSED && await isFull();
-  if (target !== source) return;
-  if (isRefused) reconnect("too many viewers", "The agent has too many viewers, so close another one.");
-  else reconnect();
+  const cause = target.readyState === EventSource.CLOSED ? await refusal() : [];
+  if (target === source) reconnect(...cause);
 }
 
 // A browser opens only six connections to a host, so hidden tabs give theirs up.

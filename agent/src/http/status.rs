@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::response::sse;
 use memberlist::transport::lock;
@@ -22,12 +22,14 @@ use super::exporter::Exporter;
 use crate::node::counts;
 use crate::node::events::event_report;
 use crate::output::report::{MemberReport, Report};
-use crate::serf::pool::has_left;
+use crate::serf::pool::{has_left, reaped};
 
 /// The number of messages that can wait for a viewer. A slower viewer loses the oldest ones.
 pub(crate) const BACKLOG: usize = 256;
 /// The number of past changes that a new viewer receives.
 const RECENT_CHANGES: usize = 200;
+/// The number of failed members that can still be found after the node has removed them.
+const RECENT_FAILURES: usize = 200;
 /// The interval between two messages with counters.
 const STATS_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after which a browser connects again when it has lost the connection.
@@ -53,6 +55,8 @@ struct About {
     transport: &'static str,
     cluster: String,
     version: &'static str,
+    /// When the agent started, in RFC 3339.
+    started_at: String,
 }
 
 /// A member as this node sees it.
@@ -61,10 +65,19 @@ struct MemberView {
     #[serde(flatten)]
     member: MemberReport,
     own: bool,
-    /// The time since the member entered its state.
-    since_seconds: f64,
+    /// The time since the member entered its state, if that is still known.
+    since_seconds: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rtt_ms: Option<f64>,
+}
+
+/// A member that the node has removed from its table.
+#[derive(Serialize)]
+struct RemovedView {
+    #[serde(flatten)]
+    member: MemberView,
+    /// Whether `members` still prints it, as in a Serf pool.
+    listed: bool,
 }
 
 /// The health of this node, and its counters since the start.
@@ -90,6 +103,9 @@ struct StatsView {
     rtt_ms: Vec<(NodeName, f64)>,
     /// The members that are not steady. The end of that mark is no event.
     unsteady: Vec<NodeName>,
+    /// Periodic messages omit this while it's unchanged, because a pool can list thousands.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed: Option<Vec<RemovedView>>,
     /// A reload changes the dates, so they are not in [`About`].
     #[serde(skip_serializing_if = "Option::is_none")]
     certificate: Option<CertificateView>,
@@ -161,7 +177,10 @@ pub(crate) struct PageData {
     /// The label of the cluster.
     label: String,
     started: Instant,
+    started_at: SystemTime,
     recent: Mutex<VecDeque<(Instant, Value)>>,
+    /// The last records of members that have failed, or left a Serf pool, the oldest first.
+    failures: Mutex<VecDeque<Member>>,
 }
 
 impl PageData {
@@ -170,7 +189,9 @@ impl PageData {
         pool: Option<Serf<AnyTransport>>,
         label: String,
     ) -> Self {
-        Self { node, pool, label, started: Instant::now(), recent: Mutex::default() }
+        let (started, started_at) = (Instant::now(), SystemTime::now());
+        let (recent, failures) = Default::default();
+        Self { node, pool, label, started, started_at, recent, failures }
     }
 
     /// Returns the known members. Dead ones count as left if the Serf pool says so.
@@ -184,6 +205,40 @@ impl PageData {
             }
         }
         members
+    }
+
+    /// Returns the members that aren't among the `known` ones any more: those that the Serf pool
+    /// still lists, or without a pool, those that have failed recently.
+    fn removed(&self, known: &[Member]) -> Vec<RemovedView> {
+        let failures = lock(&self.failures);
+        let reports = match &self.pool {
+            Some(pool) => reaped(pool, known),
+            None => {
+                let known: HashSet<_> = known.iter().map(Member::name).collect();
+                let removed = failures.iter().filter(|member| !known.contains(member.name()));
+                removed.map(MemberReport::from).collect()
+            }
+        };
+        let since: HashMap<_, _> = failures.iter().map(|it| (it.name(), it.since)).collect();
+        let view = |member: MemberReport| {
+            let since_seconds =
+                since.get(member.name.as_str()).map(|at| at.elapsed().as_secs_f64());
+            let member = MemberView { member, own: false, since_seconds, rtt_ms: None };
+            RemovedView { member, listed: self.pool.is_some() }
+        };
+        reports.into_iter().map(view).collect()
+    }
+
+    fn note_failure(&self, event: &Event) {
+        let (Event::Joined(member) | Event::Left(member)) = event else { return };
+        let mut failures = lock(&self.failures);
+        failures.retain(|failed| failed.name() != member.name());
+        if member.state == NodeState::Dead || (self.pool.is_some() && !member.state.is_live()) {
+            failures.push_back(member.clone());
+        }
+        if failures.len() > RECENT_FAILURES {
+            failures.pop_front();
+        }
     }
 
     /// Waits until the Serf pool marks a dead member as left, as `force-leave` does.
@@ -217,7 +272,7 @@ impl PageData {
         let members = self.members();
         let view = |member: &Member| MemberView {
             own: member.id().as_str() == self.node.name(),
-            since_seconds: member.since.elapsed().as_secs_f64(),
+            since_seconds: Some(member.since.elapsed().as_secs_f64()),
             rtt_ms: round_trips.get(member.id()).copied().map(millis),
             member: member.into(),
         };
@@ -227,8 +282,10 @@ impl PageData {
             transport: self.node.transport().kind().as_str(),
             cluster: self.label.clone(),
             version: env!("CARGO_PKG_VERSION"),
+            started_at: humantime::format_rfc3339_millis(self.started_at).to_string(),
         };
-        let members = members.iter().map(view).collect();
+        let listed = self.removed(&members).into_iter().filter(|removed| removed.listed);
+        let members = members.iter().map(view).chain(listed.map(|it| it.member)).collect();
         Ok(Snapshot { node, members, stats: self.stats().await?, recent, missed })
     }
 
@@ -259,9 +316,14 @@ impl PageData {
         let mut members: BTreeMap<String, usize> =
             NodeState::ALL.map(|state| (state.to_string(), 0)).into_iter().collect();
         let mut unsteady = Vec::new();
-        for member in self.members() {
+        let known = self.members();
+        for member in &known {
             unsteady.extend((!member.is_steady()).then(|| member.id().to_string()));
             *members.entry(member.state.to_string()).or_default() += 1;
+        }
+        let removed = self.removed(&known);
+        for removed in removed.iter().filter(|removed| removed.listed) {
+            *members.entry(removed.member.member.state.clone()).or_default() += 1;
         }
         let rtts = self.node.round_trips().await?.into_iter();
         Ok(StatsView {
@@ -282,9 +344,22 @@ impl PageData {
             drops,
             rtt_ms: rtts.map(|(id, rtt)| (id.to_string(), millis(rtt))).collect(),
             unsteady,
+            removed: Some(removed),
             certificate: self.certificate(),
             key: self.key(),
         })
+    }
+
+    /// `last_removed` has the names and states of the removed members in the previous message.
+    async fn stats_message(&self, last_removed: &mut Vec<[String; 2]>) -> Option<sse::Event> {
+        let mut stats = self.stats().await.ok()?;
+        let removed = stats.removed.iter().flatten().map(|removed| &removed.member.member);
+        let removed: Vec<_> = removed.map(|it| [it.name.clone(), it.state.clone()]).collect();
+        if removed == *last_removed {
+            stats.removed = None;
+        }
+        *last_removed = removed;
+        message("stats", &stats)
     }
 
     /// Returns the present state as a message, and skips the viewer's older `changes`.
@@ -313,6 +388,7 @@ impl PageData {
         let mut events = self.node.subscribe();
         let mut pool_events = self.pool.as_ref().map(Serf::subscribe);
         let mut ticks = interval(STATS_INTERVAL);
+        let mut last_removed = Vec::new();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let message = tokio::select! {
@@ -337,7 +413,7 @@ impl PageData {
                     exporter.run_upkeep();
                     match viewers.receiver_count() {
                         0 => None,
-                        _ => self.stats().await.ok().and_then(|stats| message("stats", &stats)),
+                        _ => self.stats_message(&mut last_removed).await,
                     }
                 }
             };
@@ -348,6 +424,7 @@ impl PageData {
 
     /// Sends a change to the viewers, and stores it for later ones.
     fn send_change(&self, event: Event, viewers: &broadcast::Sender<sse::Event>) {
+        self.note_failure(&event);
         let since_seconds = match &event {
             Event::Joined(member)
             | Event::Left(member)

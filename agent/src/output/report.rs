@@ -286,9 +286,9 @@ pub(crate) struct NodeReport {
 /// A member as this node sees it.
 #[derive(Serialize)]
 pub(crate) struct MemberReport {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) addr: SocketAddr,
-    pub(super) state: String,
+    pub(crate) state: String,
     pub(super) meta: String,
     /// The Serf tags in the meta, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,6 @@
 //! The agent as a member of a Serf pool.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use memberlist::{AnyTransport, Member, NodeState};
 use memberlist_serf::{Config, Event, Serf, StartError, Status, Subscription};
@@ -74,6 +74,14 @@ pub(crate) fn gone(serf: &Serf<AnyTransport>, known: &[Member]) -> Vec<MemberRep
         }
     };
     serf.members().into_iter().filter_map(report).collect()
+}
+
+/// Returns the [`gone`] members that aren't among the `known` ones.
+pub(crate) fn reaped(serf: &Serf<AnyTransport>, known: &[Member]) -> Vec<MemberReport> {
+    let names: HashSet<_> = known.iter().map(Member::name).collect();
+    let mut gone = gone(serf, known);
+    gone.retain(|member| !names.contains(member.name.as_str()));
+    gone
 }
 
 /// Waits until another node has taken the name of this one.

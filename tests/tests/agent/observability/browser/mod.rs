@@ -1,5 +1,6 @@
 //! The agent's page in a real browser.
 
+mod departures;
 mod staying_current;
 
 use std::io::{self, Read, Write};
@@ -138,11 +139,18 @@ fn forward(mut client: TcpStream, to: &str, rejections: &mpsc::Sender<()>) -> io
     io::copy(&mut agent, &mut client).and(client.shutdown(Shutdown::Both))
 }
 
-#[test]
-#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
-fn the_page_keeps_retrying_behind_a_proxy_and_forgets_old_round_trips() {
-    let (a, http) = start("a", &[]);
-    let (b, _) = start("b", &["--join", &a.addr]);
+/// Forwards a request with the header that reverse proxies add.
+fn forward_marked(mut client: TcpStream, to: &str) -> io::Result<()> {
+    let mut request = [0; 4096];
+    let len = client.read(&mut request)?;
+    let request = String::from_utf8_lossy(&request[..len]);
+    let mut agent = TcpStream::connect(to)?;
+    agent.write_all(request.replacen("\r\n", "\r\nForwarded: for=unknown\r\n", 1).as_bytes())?;
+    io::copy(&mut agent, &mut client).and(client.shutdown(Shutdown::Both))
+}
+
+/// Starts a proxy. Returns its address, its changeable upstream, and a signal for each 502.
+fn proxy(http: String) -> (String, Arc<Mutex<String>>, mpsc::Receiver<()>) {
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = proxy.local_addr().unwrap().to_string();
     let upstream = Arc::new(Mutex::new(http));
@@ -155,6 +163,15 @@ fn the_page_keeps_retrying_behind_a_proxy_and_forgets_old_round_trips() {
             thread::spawn(move || forward(client?, &to, &rejections));
         }
     });
+    (at, upstream, rejected)
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn the_page_keeps_retrying_behind_a_proxy_and_forgets_old_round_trips() {
+    let (a, http) = start("a", &[]);
+    let (b, _) = start("b", &["--join", &a.addr]);
+    let (at, upstream, rejected) = proxy(http);
     let mut page = open(&at);
     page.until("the round trip", &format!("{}.cells[4].innerText !== ''", row("b")));
 
@@ -218,6 +235,34 @@ fn rows_have_two_lines_and_show_everything_when_opened() {
         page.screenshot(&format!("name-{width}"), (width, 900), "light");
         assert_eq!(page.eval(&fits), true, "{width}");
     }
+}
+
+#[test]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
+fn the_ends_of_long_names_and_of_addresses_stay_visible() {
+    const NAME: &str = "payments-api-canary-7d9f8c6b54-eu-west-x2k9";
+    let (a, http) = start("a", &["--zone", "eu-west-1a"]);
+    let _long = start(NAME, &["--zone", "eu-west-1a", "--join", &a.addr]);
+    let mut page = open(&http);
+    page.until("the long name", &is(NAME, "alive"));
+    page.eval("document.body.style.fontFamily = 'DejaVu Sans'");
+    page.screenshot("long-name", (768, 900), "light");
+
+    // Returns whether the first and the last character are inside the name and the address.
+    let mut visible = |member: Value| {
+        page.eval(&format!(
+            "(() => {{ const entry = members.get({NAME:?}); \
+             put({{ ...entry.member, ...{member} }}); showAll(); \
+             return [entry.button, entry.cells[3]].map((box) => {{ \
+             const range = new Range(), outer = box.getBoundingClientRect(); \
+             range.selectNodeContents(box); const text = range.getBoundingClientRect(); \
+             return [text.left >= outer.left, text.right <= outer.right + 0.5] }}) }})()"
+        ))
+    };
+    let ipv4 = json!({ "steady": false, "addr": "192.168.100.200:17946" });
+    assert_eq!(visible(ipv4), json!([[false, true], [true, true]]));
+    let ipv6 = json!({ "steady": false, "addr": "[2001:db8:1234:5678:9abc:def0:1234:5678]:7946" });
+    assert_eq!(visible(ipv6), json!([[false, true], [false, true]]));
 }
 
 #[test]
