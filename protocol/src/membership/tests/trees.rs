@@ -241,6 +241,21 @@ fn a_node_that_has_just_lost_a_fragment_lets_members_pull() {
     assert!(sends_fragments(&mut net));
 }
 
+#[test]
+fn an_origin_whose_fragments_were_lost_lets_members_pull_for_a_minute() {
+    let mut net = settled((3, 0, false));
+    net.lose(|_, _, kind| kind == Kind::Packet(MessageKind::Fragment));
+    send(&mut net, 0, 8000);
+    net.lose_nothing();
+    for (seconds, has_fragments) in [(5, false), (45, false), (15, true)] {
+        net.run(secs(seconds));
+        let before = net.hosts[0].machine.stats().sent(MessageKind::Fragment);
+        send(&mut net, 0, 8000);
+        let sent = net.hosts[0].machine.stats().sent(MessageKind::Fragment) - before;
+        assert_eq!((sent > 0, receivers(&net, 8000)), (has_fragments, 2), "after {seconds} s");
+    }
+}
+
 fn fragment(sequence: u64, (index, count): (u8, u8), payload: &[u8]) -> Message<'_> {
     let (origin, kind) = ("n1", BroadcastKind::Unique);
     let part =

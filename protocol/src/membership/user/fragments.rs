@@ -4,8 +4,9 @@
 //! lacks one pulls the whole broadcast. It then announces that instead of forwarding late
 //! fragments, as with any pulled broadcast.
 //!
-//! Packets have no congestion control, and can fill a narrow link until probes time out. A node
-//! that has just lost a fragment therefore lets members pull its own broadcasts over streams.
+//! Packets have no congestion control, so a narrow link drops a burst of them, and a steady stream
+//! makes probes time out. A node therefore lets members pull its broadcasts over streams for a
+//! while if it lacks a fragment, or if a member has had to pull one that it had split.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,10 +23,12 @@ use crate::stats::DropReason;
 use crate::wire::catch_up::RunKey;
 
 /// Members pull larger broadcasts, because a burst of datagrams is slower than a stream.
-const MAX_BYTES: usize = 16 << 10;
+pub(super) const MAX_BYTES: usize = 16 << 10;
 /// Limits the payloads of incomplete broadcasts to 2 MiB.
 const MAX_INCOMPLETE: usize = 128;
 pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
+/// How long we split nothing after our own fragments were lost. Each new attempt may be slow.
+const SPLIT_PAUSE: Duration = Duration::from_secs(60);
 
 /// When each incomplete broadcast's first fragment arrived, and its pieces by index. The missing
 /// ones are empty.
@@ -50,9 +53,10 @@ pub(super) fn split(io: &mut Io, whole: Broadcast<'_>, len: usize) -> Option<Vec
 }
 
 impl Membership {
-    /// Returns whether both copies of a fragment were lost within [`MAX_AGE`].
+    /// Returns whether fragments may be getting lost, to us or from us.
     pub(super) fn is_losing_fragments(&self) -> bool {
         self.user.fragments.values().any(|(since, _)| *since + MAX_DELAY < self.clock)
+            || self.user.split_pulled_at.is_some_and(|at| self.clock < at + SPLIT_PAUSE)
     }
 
     /// Keeps a fragment, and delivers its broadcast if that is complete. Returns whether it is new.

@@ -21,7 +21,7 @@ use crate::membership::io::outgoing::Outgoing;
 use crate::membership::io::received::Received;
 use crate::membership::peers::SUCCESSORS;
 use crate::membership::table::members::{Members, Record};
-use crate::message::{Message, MessageKind};
+use crate::message::{Dead, Message, MessageKind};
 use crate::node::{NodeId, NodeState, Peer};
 use crate::run_id::RunId;
 use crate::wire::PacketWriter;
@@ -278,7 +278,12 @@ impl Membership {
         // The sender needn't be live, since it may have left just after a large broadcast.
         let Some(sender) = self.members.get(heads.sender) else { return };
         let stays = heads.flags & LEFT == 0 && sender.state() != NodeState::Left;
-        let sender = Peer::of(&sender.node);
+        let (incarnation, sender) = (sender.incarnation(), Peer::of(&sender.node));
+        // When both leave at once, the sender may exit before its leave message reaches us, and we
+        // would wait for its confirmation until our timeout.
+        if !stays && self.has_left() {
+            self.dead(&Dead { incarnation, node: heads.sender, from: heads.sender }, now);
+        }
 
         let own = self.own_run();
         if let Some(head) = heads.heads.iter().find(|head| stays && head.run == own) {

@@ -68,6 +68,14 @@ impl Membership {
                 entries.truncate(index);
             }
         }
+
+        let split_lengths = self.max_broadcast_bytes() + 1..=super::fragments::MAX_BYTES;
+        let own = pulled.iter().filter(|run| run.epoch == self.user.epoch);
+        let mut sent =
+            own.flat_map(|run| &run.entries).filter(|it| it.sequence <= self.user.last_split);
+        if sent.any(|entry| split_lengths.contains(&entry.payload.len())) {
+            self.user.split_pulled_at = Some(now);
+        }
         Ok(catch_up::encode(&pulled).into())
     }
 }
