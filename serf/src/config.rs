@@ -38,7 +38,8 @@ pub struct Config {
     ///
     /// This applies to [`Serf::join`](crate::Serf::join), and to the first join of the configured
     /// seeds. A member that continues a [`snapshot`](Self::snapshot) still receives the events that
-    /// it has missed since then.
+    /// it has missed since then. A sender without peers [holds](crate::Serf::send_event) its events
+    /// for up to 60 s, and those count as new.
     pub ignore_old_events: bool,
     /// Maximum combined size of an event's name and payload, in bytes. Default: 512.
     ///

@@ -14,10 +14,13 @@ use crate::wire::{self, raw};
 /// How many Lamport times our own events may span while they are queued. Members ignore an event
 /// that is more than 512 behind their clock.
 const MAX_QUEUED_SPAN: u64 = 500;
-/// How many of our events wait for the pool's clock, and for how long. The oldest then get a time
-/// on our own clock.
+/// How many of our events wait for the pool's clock while the seeds are down, and for how long. The
+/// oldest then get a time on our own clock.
 const MAX_HELD: usize = 500;
 const MAX_HOLD: Duration = Duration::from_secs(60);
+/// The limit during the first attempt at the seeds. A program may send a burst before its seeds can
+/// respond, and the pool would ignore all that we published meanwhile.
+const MAX_HELD_AT_START: usize = 10_000;
 
 /// Whether we know the pool's event clock. Until we do, we hold our events, because members ignore
 /// times from before their own join or window.
@@ -43,12 +46,9 @@ impl Pool {
         let time = self.event_clock.now().saturating_add(self.held_events.len() as u64);
         let event = raw::UserEvent { coalesce, time, name, payload };
         self.events.push(to_event(event.clone()));
-        if self.is_holding_events() {
-            self.held_events.push_back((event, now));
-            self.expire_held_events(now);
-        } else {
-            self.publish(event);
-        }
+        self.held_events.push_back((event, now));
+        self.expire_held_events(now);
+        self.publish_held_events();
     }
 
     pub(crate) fn hold_events(&mut self) {
@@ -60,31 +60,44 @@ impl Pool {
     }
 
     pub(crate) fn release_events(&mut self) {
+        if self.is_holding_events() && self.has_merged_state() {
+            // Expired events would only make us busy. The peer has them from our push/pull.
+            self.queue.remove(|kind| matches!(kind, Kind::OwnEvent(_)));
+        }
         self.pool_clock = PoolClock::Known;
-        for (event, _) in std::mem::take(&mut self.held_events) {
-            self.publish(event);
+        self.publish_held_events();
+    }
+
+    /// Publishes held events as fast as gossip sends them, once we know the pool's clock.
+    pub(super) fn publish_held_events(&mut self) {
+        while !self.held_events.is_empty() && !self.is_holding_events() && !self.is_span_full() {
+            self.publish_oldest();
         }
     }
 
-    pub(crate) fn stop_waiting_for_seeds(&mut self) {
+    pub(crate) fn stop_waiting_for_seeds(&mut self, now: Instant) {
         if self.has_merged_state() {
             self.release_events();
         } else if self.is_holding_events() {
             self.pool_clock = PoolClock::AwaitsPeer;
+            self.expire_held_events(now);
         }
     }
 
     /// Publishes the held events that exceed a limit.
     pub(crate) fn expire_held_events(&mut self, now: Instant) {
+        if self.pool_clock != PoolClock::AwaitsPeer {
+            return;
+        }
         let expired = self.held_events.partition_point(|(_, since)| *since + MAX_HOLD <= now);
-        let count = expired.max(self.held_events.len().saturating_sub(MAX_HELD));
-        for (event, _) in self.held_events.drain(..count).collect::<Vec<_>>() {
+        for _ in 0..expired.max(self.held_events.len().saturating_sub(MAX_HELD)) {
             self.trim_own_events();
-            self.publish(event);
+            self.publish_oldest();
         }
     }
 
-    fn publish(&mut self, mut event: raw::UserEvent) {
+    fn publish_oldest(&mut self) {
+        let Some((mut event, _)) = self.held_events.pop_front() else { return };
         event.time = self.event_clock.tick();
         self.gossip_as(Kind::OwnEvent(event.time), wire::encode(&[raw::USER_EVENT], &event));
         self.record_event(&event);
@@ -119,11 +132,19 @@ impl Pool {
         self.gossip_as(Kind::ForwardedEvent(time), message);
     }
 
-    /// Returns whether another event could make members ignore a queued one as too old.
     pub(crate) fn is_busy(&self) -> bool {
+        match self.pool_clock {
+            PoolClock::AwaitsSeeds => self.held_events.len() >= MAX_HELD_AT_START,
+            PoolClock::AwaitsPeer => false,
+            PoolClock::Known => !self.held_events.is_empty() || self.is_span_full(),
+        }
+    }
+
+    /// Returns whether another event could make members ignore a queued one as too old.
+    fn is_span_full(&self) -> bool {
         let now = self.event_clock.now();
         let is_at_risk = |time| (MAX_QUEUED_SPAN..=TIMES).contains(&now.saturating_sub(time));
-        !self.is_holding_events() && self.queue.own_events().any(|(time, _)| is_at_risk(time))
+        self.queue.own_events().any(|(time, _)| is_at_risk(time))
     }
 
     /// Keeps a lone member's backlog from making it busy once it has a peer, which gets the older

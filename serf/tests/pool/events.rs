@@ -340,11 +340,11 @@ async fn events_from_before_the_first_join_reach_an_old_pool_once() {
     net.0.set_link(addr(1), addr(2), crate::net::delayed(20));
     config.memberlist.seeds = [1, 4, 5].map(|host| addr(host).to_string()).into();
     let (job, mut own) = net.start_recorded(2, config).await;
-    send_events(&job, 500, 0);
+    send_events(&job, 1500, 0);
     job.leave(BOUND).await.unwrap();
     sleep(GOSSIP_TIME).await;
-    assert_eq!(events.names().await.len(), 500);
-    assert_eq!(own.names().await.len(), 512 + 500, "the pool's old events, and its own");
+    assert_eq!(events.names().await.len(), 1500);
+    assert_eq!(own.names().await.len(), 512 + 1500, "the pool's old events, and its own");
 }
 
 #[tokio::test(start_paused = true)]
@@ -520,6 +520,33 @@ async fn events_beyond_the_limits_of_the_hold_are_old_for_a_later_joiner() {
         assert_eq!(numbers, held.collect::<Vec<_>>(), "after {seconds} s");
         assert!(own.names().await.is_empty());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_attempt_at_the_seeds_limits_a_burst() {
+    let net = Net::new();
+    let _silent = net.bind(9);
+    let founder = start_with_seeds(&net, &[9]).await;
+    send_events(&founder, 10_000, 0);
+    assert!(matches!(founder.send_event("more", ""), Err(SendError::Busy)));
+    sleep(GOSSIP_TIME).await;
+    send_events(&founder, 10_001, 0);
+
+    // The expired events don't count against those that follow the first peer.
+    sleep(BOUND).await;
+    send_events(&founder, 300, 0);
+    let _peer = net.join(2, config(2), 5).await;
+    sleep(Duration::from_millis(10)).await;
+    send_events(&founder, 200, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_fails_if_an_expired_event_has_reached_nobody() {
+    let lone = start_with_seeds(&Net::new(), &[9]).await;
+    send_events(&lone, 1, 0);
+    sleep(BOUND).await;
+    let left = lone.leave(GOSSIP_TIME).await;
+    assert!(matches!(left, Err(LeaveError::BroadcastsUnsent { unsent: 1, .. })), "{left:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,6 +42,12 @@ pub(super) enum Fetch {
     Running { gaps: Gaps, failures: u32 },
 }
 
+impl Default for Fetch {
+    fn default() -> Self {
+        Self::Idle { failures: 0 }
+    }
+}
+
 impl Membership {
     /// Takes the next step for the gaps in the response to `want`, each with its end and its age.
     pub(super) fn close_gaps(&mut self, want: &Want, gaps: &[(Head, Duration)], now: Instant) {
@@ -93,7 +99,7 @@ impl Membership {
     }
 
     pub(crate) fn fetch_answered(&mut self, response: StreamResponse, now: Instant) {
-        let fetch = replace(&mut self.user.fetch, Fetch::Idle { failures: 0 });
+        let fetch = std::mem::take(&mut self.user.fetch);
         let Fetch::Running { gaps, failures } = fetch else { return };
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);

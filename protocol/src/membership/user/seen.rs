@@ -34,7 +34,7 @@ const MAX_WINDOWS: usize = 8;
 /// Higher sequence numbers can only be forged, and could overflow our arithmetic.
 const MAX_SEQUENCE: u64 = u64::MAX / 2;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SeenBroadcasts {
     origins: HashMap<NodeId, Origin, SeedableRandomState>,
     /// Origins that weren't members at the last check, oldest first.

@@ -125,6 +125,12 @@ pub struct BroadcastQueue<K, T> {
     again: Vec<u32>,
 }
 
+impl<K: Clone + Eq + Hash, T> Default for BroadcastQueue<K, T> {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
 impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
     /// Creates an empty queue. `seed` determines the hashes of the names.
     pub fn new(seed: u64) -> Self {

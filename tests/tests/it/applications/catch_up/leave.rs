@@ -4,7 +4,10 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::LeaveError;
+use memberlist::memory::LinkConfig;
+use memberlist::{Builder, Config, LeaveError};
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::addr;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LARGEST;
@@ -135,6 +138,26 @@ async fn no_leave_fails_when_a_whole_cluster_stops() {
             });
             join_all(stops).await;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pair_that_stops_under_packet_loss_reports_no_error() {
+    let lossy = LinkConfig { delay: Duration::from_millis(1), loss: 0.05, ..LinkConfig::default() };
+    for seed in 0..100 {
+        let cluster = Cluster::in_memory(seed);
+        let first = cluster.start_at(addr(0), Builder::new(Config::lan("a"))).await;
+        let second = cluster.start_at(addr(1), Builder::new(Config::lan("b"))).await;
+        second.join(addr(0)).await.unwrap();
+        sleep(5 * SECOND).await;
+
+        cluster.network().set_default_link(lossy);
+        let stops = [first, second].map(async |node| {
+            node.broadcast("last").await.unwrap();
+            assert_eq!(node.leave(10 * SECOND).await, Ok(()), "seed {seed}");
+            node.shutdown().await;
+        });
+        join_all(stops).await;
     }
 }
 
