@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::memory::LinkConfig;
 use memberlist::protocol::{ExchangeError, Node, Refusal};
 use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, Finding, NotReady, WaitError, WireFormat,
@@ -482,16 +481,16 @@ async fn in_gos_format_a_node_that_its_peers_never_list_is_not_ready() {
     let server = cluster.start_at(addr(0), builder("server").delegate(OneDataCentre)).await;
     let admitted = cluster.start_at(addr(1), builder("admitted").delegate(OneDataCentre)).await;
     admitted.join(addr(0)).await.unwrap();
-    // Unlike Go, our nodes refuse such a join, so a helper reveals them, and goes without a ping.
+    // Unlike Go, our nodes refuse such a join, so a third node reveals them and then goes.
     let rejected = cluster.start_at(addr(2), builder("rejected")).await;
     rejected.update_meta("other").await.unwrap();
     let helper = cluster.start_at(addr(3), builder("helper")).await;
     helper.join(addr(0)).await.unwrap();
-    cluster.network().set_link(addr(3), addr(2), LinkConfig { loss: 1.0, ..LinkConfig::default() });
     rejected.join(addr(3)).await.unwrap();
+    helper.leave(LONG).await.unwrap();
     helper.shutdown().await;
 
-    sleep(LONG).await;
+    sleep(70 * SECOND).await;
     assert_eq!((server.member_count(), rejected.member_count()), (2, 3));
     assert_eq!(rejected.readiness().await, Err(NotReady::ShutOut(Finding::NotListed)));
     assert!(!rejected.health().await.unwrap().is_healthy());
