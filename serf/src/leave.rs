@@ -32,6 +32,8 @@ impl<T: Transport> Serf<T> {
         shared.with(Pool::release_events);
 
         let remaining = || (time / 2).saturating_sub(began.elapsed());
+        // Once we are leaving, first copies go first, so gossip makes no room for held events.
+        self.wait_while(Pool::has_held_events, remaining() / 2).await;
         // The leave message needs time too. Events that remain are counted below.
         let limit = remaining() / 4 * 3;
         let _ = timeout(limit, self.hand_over_large_events(limit)).await;

@@ -25,10 +25,12 @@ const MAX_HELD_AT_START: usize = 10_000;
 /// Whether we know the pool's event clock. Until we do, we hold our events, because members ignore
 /// times from before their own join or window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum PoolClock {
+pub(crate) enum PoolClock {
     /// The first attempt at the seeds is running, so another newcomer's clock doesn't count.
     AwaitsSeeds,
-    /// No seed has responded in time, so any peer's clock counts.
+    /// That attempt has taken over `probe_interval`, so any peer's clock counts.
+    AwaitsSlowSeeds,
+    /// That attempt has failed.
     AwaitsPeer,
     /// We have a peer's clock, or no seeds to wait for.
     Known,
@@ -59,6 +61,10 @@ impl Pool {
         self.pool_clock != PoolClock::Known
     }
 
+    pub(crate) fn has_held_events(&self) -> bool {
+        !self.held_events.is_empty()
+    }
+
     pub(crate) fn release_events(&mut self) {
         if self.is_holding_events() && self.has_merged_state() {
             // Expired events would only make us busy. The peer has them from our push/pull.
@@ -70,27 +76,42 @@ impl Pool {
 
     /// Publishes held events as fast as gossip sends them, once we know the pool's clock.
     pub(super) fn publish_held_events(&mut self) {
-        while !self.held_events.is_empty() && !self.is_holding_events() && !self.is_span_full() {
+        while self.has_held_events() && !self.is_holding_events() && !self.is_span_full() {
             self.publish_oldest();
         }
     }
 
-    pub(crate) fn stop_waiting_for_seeds(&mut self, now: Instant) {
+    /// Moves on to a later stage of the wait, unless a newcomer's clock ends it.
+    pub(crate) fn continue_wait(&mut self, stage: PoolClock, now: Instant) {
         if self.has_merged_state() {
             self.release_events();
         } else if self.is_holding_events() {
-            self.pool_clock = PoolClock::AwaitsPeer;
+            self.pool_clock = stage;
             self.expire_held_events(now);
         }
     }
 
     /// Publishes the held events that exceed a limit.
     pub(crate) fn expire_held_events(&mut self, now: Instant) {
-        if self.pool_clock != PoolClock::AwaitsPeer {
-            return;
-        }
         let expired = self.held_events.partition_point(|(_, since)| *since + MAX_HOLD <= now);
-        for _ in 0..expired.max(self.held_events.len().saturating_sub(MAX_HELD)) {
+        let excess = self.held_events.len().saturating_sub(MAX_HELD);
+        match self.pool_clock {
+            PoolClock::AwaitsSeeds | PoolClock::AwaitsSlowSeeds => self.publish_alone(expired),
+            PoolClock::AwaitsPeer => self.publish_alone(expired.max(excess)),
+            PoolClock::Known => {}
+        }
+    }
+
+    /// Ends the wait of a member that is its own only seed.
+    pub(crate) fn found_pool(&mut self) {
+        if !self.has_merged_state() {
+            self.publish_alone(self.held_events.len());
+        }
+        self.release_events();
+    }
+
+    fn publish_alone(&mut self, count: usize) {
+        for _ in 0..count {
             self.trim_own_events();
             self.publish_oldest();
         }
@@ -134,9 +155,11 @@ impl Pool {
 
     pub(crate) fn is_busy(&self) -> bool {
         match self.pool_clock {
-            PoolClock::AwaitsSeeds => self.held_events.len() >= MAX_HELD_AT_START,
+            PoolClock::AwaitsSeeds | PoolClock::AwaitsSlowSeeds => {
+                self.held_events.len() >= MAX_HELD_AT_START
+            }
             PoolClock::AwaitsPeer => false,
-            PoolClock::Known => !self.held_events.is_empty() || self.is_span_full(),
+            PoolClock::Known => self.has_held_events() || self.is_span_full(),
         }
     }
 

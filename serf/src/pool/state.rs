@@ -99,7 +99,7 @@ impl Pool {
             }
         }
         // Another newcomer's clock tells us nothing, so it only counts if no seed is expected.
-        if state.event_time > 1 || self.pool_clock == PoolClock::AwaitsPeer {
+        if state.event_time > 1 || self.pool_clock != PoolClock::AwaitsSeeds {
             self.release_events();
         }
     }

@@ -529,7 +529,8 @@ async fn only_the_first_attempt_at_the_seeds_limits_a_burst() {
     let founder = start_with_seeds(&net, &[9]).await;
     send_events(&founder, 10_000, 0);
     assert!(matches!(founder.send_event("more", ""), Err(SendError::Busy)));
-    sleep(GOSSIP_TIME).await;
+    founder.memberlist().seed_results().await.unwrap();
+    sleep(Duration::from_millis(10)).await;
     send_events(&founder, 10_001, 0);
 
     // The expired events don't count against those that follow the first peer.
@@ -550,6 +551,22 @@ async fn a_leave_fails_if_an_expired_event_has_reached_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_that_is_its_own_seed_keeps_no_backlog_for_its_first_peer() {
+    let net = Net::new();
+    let founder = start_with_seeds(&net, &[5]).await;
+    send_events(&founder, 2000, 0);
+    sleep(GOSSIP_TIME).await;
+
+    let mut config = config(2);
+    config.ignore_old_events = true;
+    let (joiner, mut events) = net.start_recorded(2, config).await;
+    joiner.join(addr(5)).await.unwrap();
+    founder.send_event("new", "").unwrap();
+    sleep(BOUND).await;
+    assert_eq!(events.names().await, ["new"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_first_join_loses_no_event() {
     let net = Net::new();
     let all = net.pool::<3>().await;
@@ -562,12 +579,12 @@ async fn a_slow_first_join_loses_no_event() {
 
     net.0.partition(&[addr(5)], &[addr(1)]);
     let job = start_with_seeds(&net, &[1]).await;
-    job.send_event("done", "").unwrap();
+    send_events(&job, 600, 100);
     sleep(GOSSIP_TIME).await;
     net.0.heal();
-    job.leave(BOUND).await.unwrap();
+    job.leave(Duration::from_secs(20)).await.unwrap();
     sleep(GOSSIP_TIME).await;
-    assert_eq!(events.names().await, ["done"]);
+    assert_eq!(events.names().await.len(), 600);
 }
 
 #[tokio::test(start_paused = true)]

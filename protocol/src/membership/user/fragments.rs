@@ -23,7 +23,7 @@ use crate::stats::DropReason;
 use crate::wire::catch_up::RunKey;
 
 /// Members pull larger broadcasts, because a burst of datagrams is slower than a stream.
-pub(super) const MAX_BYTES: usize = 16 << 10;
+const MAX_BYTES: usize = 16 << 10;
 /// Limits the payloads of incomplete broadcasts to 2 MiB.
 const MAX_INCOMPLETE: usize = 128;
 pub(super) const MAX_AGE: Duration = Duration::from_secs(10);

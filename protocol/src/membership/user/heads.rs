@@ -270,7 +270,13 @@ impl Membership {
         peer.name.as_ref().and_then(|name| self.members.get(name)).is_some_and(Record::catches_up)
     }
 
-    pub(crate) fn handle_heads(&mut self, body: &[u8], received: &mut Received, now: Instant) {
+    pub(crate) fn handle_heads(
+        &mut self,
+        from: &Peer,
+        body: &[u8],
+        received: &mut Received,
+        now: Instant,
+    ) {
         let heads: Heads<'_> = match decode(body) {
             Ok(heads) => heads,
             Err(error) => return self.count_drop(error.reason()),
@@ -280,8 +286,9 @@ impl Membership {
         let stays = heads.flags & LEFT == 0 && sender.state() != NodeState::Left;
         let (incarnation, sender) = (sender.incarnation(), Peer::of(&sender.node));
         // When both leave at once, the sender may exit before its leave message reaches us, and we
-        // would wait for its confirmation until our timeout.
-        if !stays && self.has_left() {
+        // would wait for its confirmation until our timeout. At another address, the name may
+        // already belong to its successor.
+        if !stays && self.has_left() && from.addr == sender.addr {
             self.dead(&Dead { incarnation, node: heads.sender, from: heads.sender }, now);
         }
 
