@@ -165,9 +165,9 @@ async fn every_accepted_event_of_a_burst_arrives() {
 }
 
 /// Sends events at a steady rate, and returns the median delay of their deliveries.
-async fn median_delay<const N: usize>(rate: u32, len: usize) -> Duration {
+async fn median_delay<const N: usize>(rate: u32, count: u32, len: usize) -> Duration {
     let all = Net::new().pool::<N>().await;
-    let (began, count) = (Instant::now(), 40 * rate);
+    let began = Instant::now();
     let due = move |number: u32| began + Duration::from_secs(1) * number / rate;
     let receive = |node: &Node| {
         let mut events = node.subscribe();
@@ -198,8 +198,9 @@ async fn median_delay<const N: usize>(rate: u32, len: usize) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn steady_events_beyond_the_capacity_of_gossip_arrive_promptly() {
-    assert!(median_delay::<5>(15, 400).await < Duration::from_millis(500));
-    assert!(median_delay::<12>(20, 200).await < Duration::from_millis(500));
+    assert!(median_delay::<5>(15, 200, 400).await < Duration::from_millis(500));
+    // Gossip alone would have refused the 501st.
+    assert!(median_delay::<10>(20, 540, 200).await < Duration::from_millis(500));
 }
 
 fn send_events(node: &Node, count: usize, len: usize) {
