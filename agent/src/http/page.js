@@ -513,8 +513,8 @@ function reconnect(word = "no response", cause = "The agent doesn't respond.") {
   showLink(word, `${cause}${since} Retrying.`);
 }
 
-// Returns why the agent refuses the stream, as arguments for `reconnect`. An `EventSource` hides the
-// response that has failed it, so this repeats the request.
+// Returns why the agent refuses the stream, as arguments for `reconnect`. An `EventSource` hides
+// the response that has failed it, so this repeats the request.
 async function refusal() {
   try {
     const response = await fetch("events", { signal: AbortSignal.timeout(SILENT_MS) });

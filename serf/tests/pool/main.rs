@@ -4,6 +4,7 @@
 //! `docs/DEPARTURES_FROM_GO.md` lists the differences.
 
 mod coordinates;
+mod early_events;
 mod events;
 mod force_leave;
 mod keys;
