@@ -189,9 +189,15 @@ impl PageData {
         pool: Option<Serf<AnyTransport>>,
         label: String,
     ) -> Self {
-        let (started, started_at) = (Instant::now(), SystemTime::now());
-        let (recent, failures) = Default::default();
-        Self { node, pool, label, started, started_at, recent, failures }
+        Self {
+            node,
+            pool,
+            label,
+            started: Instant::now(),
+            started_at: SystemTime::now(),
+            recent: Mutex::default(),
+            failures: Mutex::default(),
+        }
     }
 
     /// Returns the known members. Dead ones count as left if the Serf pool says so.

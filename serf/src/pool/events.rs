@@ -103,7 +103,7 @@ impl Pool {
     }
 
     /// Ends the wait of a member that is its own only seed.
-    pub(crate) fn found_pool(&mut self) {
+    pub(crate) fn start_new_pool(&mut self) {
         if !self.has_merged_state() {
             self.publish_alone(self.held_events.len());
         }

@@ -150,7 +150,9 @@ async fn only_the_first_subscriber_after_a_restart_gets_the_events_since_the_sta
     let second = net.start(2, file.config()).await;
     for _ in 0..7 {
         sleep(GOSSIP_TIME * 3).await;
-        (0..300).for_each(|_| first.send_event("many", "").unwrap());
+        for _ in 0..300 {
+            first.send_event("many", "").unwrap();
+        }
     }
     sleep(GOSSIP_TIME * 3).await;
     let events = Events::of(&second).take().await;

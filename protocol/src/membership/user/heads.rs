@@ -75,9 +75,11 @@ impl Membership {
     /// Returns a live member that keeps this node from sending broadcasts above one packet.
     #[doc(hidden)]
     pub fn member_without_catch_up(&self) -> Option<&NodeId> {
+        if self.route() != Route::PartlyLogged {
+            return None;
+        }
         let lacks = |record: &&Record| record.state().is_live() && !record.catches_up();
-        let is_partly_logged = self.route() == Route::PartlyLogged;
-        is_partly_logged.then(|| self.members.iter().find(lacks))?.map(|record| &record.id)
+        self.members.iter().find(lacks).map(|record| &record.id)
     }
 
     /// Returns whether logged broadcasts are frequent and the only ones. Catch-up then replaces the
@@ -284,7 +286,8 @@ impl Membership {
         // The sender needn't be live, since it may have left just after a large broadcast.
         let Some(sender) = self.members.get(heads.sender) else { return };
         let stays = heads.flags & LEFT == 0 && sender.state() != NodeState::Left;
-        let (incarnation, sender) = (sender.incarnation(), Peer::of(&sender.node));
+        let incarnation = sender.incarnation();
+        let sender = Peer::of(&sender.node);
         // When both leave at once, the sender may exit before its leave message reaches us, and we
         // would wait for its confirmation until our timeout. At another address, the name may
         // already belong to its successor.

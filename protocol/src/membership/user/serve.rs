@@ -72,12 +72,9 @@ impl Membership {
         // Only count the last series of split broadcasts, or the pause would renew itself.
         let series = self.user.last_large + 1..=self.user.last_split;
         let limit = self.max_broadcast_bytes();
-        let was_split =
-            |it: &PulledEntry<'_>| series.contains(&it.sequence) && it.payload.len() > limit;
-        if pulled
-            .iter()
-            .any(|run| run.epoch == self.user.epoch && run.entries.iter().any(was_split))
-        {
+        let own = pulled.iter().filter(|run| run.epoch == self.user.epoch);
+        let mut large = own.flat_map(|run| &run.entries).filter(|it| it.payload.len() > limit);
+        if large.any(|entry| series.contains(&entry.sequence)) {
             self.user.split_pulled_at = Some(now);
         }
         Ok(catch_up::encode(&pulled).into())
