@@ -302,6 +302,28 @@ fn a_head_confirms_no_broadcast_that_is_yet_to_be_sent() {
     assert_eq!(one.machine.unsent_broadcasts(), 1);
 }
 
+#[test]
+fn heads_show_a_leave_only_if_they_come_from_the_listed_process() {
+    let elsewhere = Peer::from(peer(9).addr);
+    // The members are listed with the epoch 1, so the epoch 7 belongs to a predecessor.
+    for (from, epoch, flags, has_left) in [
+        (&peer(1), 7, catch_up::NO_FLAGS, true),
+        (&elsewhere, 1, catch_up::CONFIRM, true),
+        (&elsewhere, 7, catch_up::CONFIRM, false),
+        (&elsewhere, 1, catch_up::SAMPLE, false),
+    ] {
+        let mut one = node();
+        one.machine.accept_source(elsewhere.addr);
+        one.machine.leave(one.now);
+
+        let heads = vec![Head { run: run_key("n1", epoch), through: 1 }];
+        let body = catch_up::encode(&Heads { sender: "n1", flags: flags | catch_up::LEFT, heads });
+        one.receive_from(from, &[Message::Heads(&body)]);
+        let state = one.machine.member("n1").unwrap().state;
+        assert_eq!(state == NodeState::Left, has_left, "{from}, epoch {epoch}, flags {flags}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),

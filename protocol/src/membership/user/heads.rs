@@ -287,11 +287,14 @@ impl Membership {
         let Some(sender) = self.members.get(heads.sender) else { return };
         let stays = heads.flags & LEFT == 0 && sender.state() != NodeState::Left;
         let incarnation = sender.incarnation();
+        let run = sender.node.run_id().map(|id| run_key(heads.sender, u32::from_be_bytes(id.0)));
         let sender = Peer::of(&sender.node);
         // When both leave at once, the sender may exit before its leave message reaches us, and we
-        // would wait for its confirmation until our timeout. At another address, the name may
-        // already belong to its successor.
-        if !stays && self.has_left() && from.addr == sender.addr {
+        // would wait for its confirmation until our timeout. The name may already belong to its
+        // successor, so the packet must have the listed address, or ask about the listed run.
+        let asked = heads.heads.first().filter(|_| heads.flags & CONFIRM != 0);
+        let is_listed = from.addr == sender.addr || asked.is_some_and(|it| Some(it.run) == run);
+        if !stays && self.has_left() && is_listed {
             self.dead(&Dead { incarnation, node: heads.sender, from: heads.sender }, now);
         }
 
