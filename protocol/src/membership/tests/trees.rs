@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::catch_up::{Inbox, node, with_members};
+use super::catch_up::{Inbox, node, pull_by, with_members};
 use super::*;
 use crate::message::{Broadcast, BroadcastKind, Fragment};
 use crate::{Capability, Extensions, Priority, Relation, RunId};
@@ -253,6 +253,10 @@ fn an_origin_whose_fragments_were_lost_lets_members_pull_for_a_minute() {
         send(&mut net, 0, 8000);
         let sent = net.hosts[0].machine.stats().sent(MessageKind::Fragment) - before;
         assert_eq!((sent > 0, receivers(&net, 8000)), (has_fragments, 2), "after {seconds} s");
+
+        // A late pull of the lost broadcast must not renew the pause.
+        let pull = pull_by("n1");
+        net.call(0, |machine, now| machine.serve_catch_up(&peer(1), &pull, now)).unwrap();
     }
 }
 
