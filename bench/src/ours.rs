@@ -1,6 +1,7 @@
 //! The nodes of this library for the comparison.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -59,6 +60,9 @@ pub struct Options {
     /// The setting `probe_interval`
     #[arg(long)]
     probe_interval_ms: Option<u64>,
+    /// Put each series of this many nodes into a zone
+    #[arg(long)]
+    zone_size: Option<NonZeroUsize>,
     /// Run QUIC with the key alone
     #[arg(long)]
     without_certificates: bool,
@@ -127,6 +131,9 @@ impl Implementation for Ours {
         }
         if let Some(interval_ms) = self.options.probe_interval_ms {
             config.protocol.probe_interval = Duration::from_millis(interval_ms);
+        }
+        if let Some(size) = self.options.zone_size {
+            config.protocol.zone = format!("zone-{}", spec.number / size);
         }
         config.insecure = !spec.encrypted;
         if spec.encrypted {

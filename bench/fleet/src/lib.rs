@@ -84,6 +84,8 @@ pub trait Node: Send + Sync + 'static {
 pub struct Spec {
     /// The name.
     pub name: String,
+    /// The number in the name.
+    pub number: usize,
     /// The address to bind. Port 0 selects a free port.
     pub bind: SocketAddr,
     /// The address at which other nodes reach this node. `None` for the bound address.

@@ -134,6 +134,7 @@ impl<I: Implementation> Fleet<I> {
         let host = self.hosts.get(number);
         let spec = Spec {
             name: name(self.first + number),
+            number: self.first + number,
             bind: host.map_or(bind, |host| host.bind),
             advertise: host.map(|host| host.advertise),
             wan: self.wan,

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
+use std::process::Command;
 
 use memberlist_bench_fleet::protocol::Host;
 
@@ -85,6 +86,46 @@ pub fn cut_off(process: u32, nodes: Range<usize>) -> Result<(), String> {
          ip saddr != {sources} ip daddr {destinations} drop"
     );
     partition_by(process, &rules)
+}
+
+/// Starts counting the WAN's traffic between regions, each a series of `size` nodes.
+///
+/// The source of a TCP connection doesn't identify its node, so all TCP packets count.
+///
+/// # Errors
+/// Fails if the program has no network of its own, or `nft` fails.
+pub fn count_between_regions(process: u32, nodes: usize, size: usize) -> Result<(), String> {
+    let accept_within = |start: usize| {
+        let [first, last] = [start, nodes.min(start + size) - 1].map(|it| Network::Wan.host(it));
+        let sources = format!("{}-{}", first.advertise.ip(), last.advertise.ip());
+        let destinations = format!("{}-{}", first.bind.ip(), last.bind.ip());
+        format!("meta l4proto udp ip saddr {sources} ip daddr {destinations} accept\n")
+    };
+    let within: String = (0..nodes).step_by(size).map(accept_within).collect();
+    let rules = format!(
+        "table ip regions {{
+            counter crossing {{ }}
+            chain incoming {{
+                type filter hook input priority 0
+                {within}
+                counter name crossing
+            }}
+        }}\n"
+    );
+    load_rules(process, &rules)
+}
+
+/// Returns the bytes [between regions](count_between_regions) so far, with IP headers.
+///
+/// # Errors
+/// Fails if counting hasn't started.
+pub fn bytes_between_regions(process: u32) -> Result<f64, String> {
+    let mut list = Command::new("nsenter");
+    list.arg(network_of(process)?).args(["nft", "list", "counter", "ip", "regions", "crossing"]);
+    let output = list.output().map_err(|error| format!("nsenter: {error}"))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let bytes = text.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
+    bytes.and_then(|it| it.parse().ok()).ok_or_else(|| format!("nft lists no counter: {text}"))
 }
 
 /// Drops all further packets from and to a host. The caller must stop the host's node at once.

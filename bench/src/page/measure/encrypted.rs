@@ -40,6 +40,9 @@ const BROADCAST_LIMIT_MS: u64 = 10_000;
 /// The length of the cut. The seed sends one broadcast in each second.
 const CUT_SECONDS: usize = 10;
 const QUIC_NODES: usize = 30;
+const REGIONS: usize = 3;
+/// The time between broadcasts across regions. At a lower rate, idle traffic would hide theirs.
+const REGION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The node that sends messages, and the node that sends requests. They differ, so that no first
 /// call finds a stream.
@@ -68,6 +71,8 @@ enum Steps {
     All,
     /// Only the mass join, which is where the TLS provider matters.
     RingJoin,
+    /// Only the traffic of broadcasts between regions.
+    Regions,
     /// The steps through the first message, with certificates and without a keyring.
     Quic,
 }
@@ -80,7 +85,7 @@ impl Contender {
         Ok(Self { column, library, program: Program { path, args }, steps })
     }
 
-    fn all(network: Network) -> Result<Vec<Self>, String> {
+    fn all(plan: &Plan) -> Result<Vec<Self>, String> {
         const KEY_ALONE: &str = "--without-certificates";
         // Columns with Go's probe interval are first, because they need the most time to detect the
         // failures.
@@ -89,10 +94,15 @@ impl Contender {
             Self::new(Column::Quic, Library::Quic, &[KEY_ALONE], Steps::All),
             Self::new(Column::Net, Library::Net, &[], Steps::All),
         ];
-        if network == Network::Wan {
+        if plan.network == Network::Wan {
             let at_5s = ["--probe-interval-ms=5000"];
             all.insert(1, Self::new(Column::NetAt5s, Library::Net, &at_5s, Steps::All));
             all.push(Self::new(Column::Tls, Library::Tcp, &[], Steps::All));
+
+            let zones = format!("--zone-size={}", plan.region_size());
+            all.push(Self::new(Column::Go, Library::Go, &[], Steps::Regions));
+            all.push(Self::new(Column::Quic, Library::Quic, &[KEY_ALONE, &zones], Steps::Regions));
+            all.push(Self::new(Column::Net, Library::Net, &[&zones], Steps::Regions));
         } else {
             let flags = [KEY_ALONE, "--ring"];
             all.push(Self::new(Column::Quic, Library::Quic, &flags, Steps::RingJoin));
@@ -134,6 +144,10 @@ impl Plan {
         })
     }
 
+    fn region_size(&self) -> usize {
+        self.nodes.div_ceil(REGIONS)
+    }
+
     fn limit_ms(&self) -> u64 {
         self.settings.limit_s * 1000
     }
@@ -141,7 +155,7 @@ impl Plan {
 
 pub(super) fn measure(network: Network, results: &mut Results) -> Result<(), String> {
     let plan = Plan::new(network, results.settings.clone())?;
-    run_side_by_side(&plan, &Contender::all(network)?, results)
+    run_side_by_side(&plan, &Contender::all(&plan)?, results)
 }
 
 /// Compares our QUIC transport with that of the `memberlist` crate.
@@ -172,6 +186,7 @@ fn run_side_by_side(
                 let steps = match contender.steps {
                     Steps::All => Cluster::run,
                     Steps::RingJoin => Cluster::run_with_ring,
+                    Steps::Regions => Cluster::run_in_regions,
                     Steps::Quic => Cluster::run_quic,
                 };
                 let run = move || steps(cluster).map_err(|error| format!("{name}: {error}"));
@@ -246,6 +261,28 @@ impl<'a> Cluster<'a> {
         Ok(self.outcome)
     }
 
+    fn run_in_regions(mut self) -> Result<Outcome, String> {
+        self.join_unrecorded(true)?;
+        sleep(Duration::from_secs(self.plan.settings.steady_from_s));
+        let process = self.worker.process();
+        network::count_between_regions(process, self.plan.nodes, self.plan.region_size())?;
+        sleep(self.plan.idle_window);
+        let idle = network::bytes_between_regions(process)?;
+
+        // Equally long windows contain equally many periodic exchanges.
+        let count = self.plan.idle_window.div_duration_f64(REGION_INTERVAL) as u64;
+        let mut next_at = Instant::now();
+        for number in 0..count {
+            let bytes = (BROADCAST_BYTES - count / 2 + number) as usize;
+            self.ask(&Command::Broadcast { bytes, limit_ms: 0 })?;
+            next_at += REGION_INTERVAL;
+            sleep(next_at.saturating_duration_since(Instant::now()));
+        }
+        let busy = network::bytes_between_regions(process)? - idle;
+        self.add(Figure::RegionCost, Some((busy - idle) / count as f64));
+        Ok(self.outcome)
+    }
+
     fn run_quic(mut self) -> Result<Outcome, String> {
         let empty = self.worker.usage()?;
         self.join(Figure::Join, false)?;
@@ -269,6 +306,13 @@ impl<'a> Cluster<'a> {
     }
 
     fn join(&mut self, figure: Figure, has_key: bool) -> Result<(), String> {
+        let answer = self.join_unrecorded(has_key)?;
+        self.add(figure, answer.took_ms.and_then(seconds));
+        self.add(Figure::Failures, Some(answer.failed as f64));
+        Ok(())
+    }
+
+    fn join_unrecorded(&mut self, has_key: bool) -> Result<Answer, String> {
         let Plan { network, nodes, simultaneous_joins, .. } = *self.plan;
         let hosts = (0..nodes).map(|node| network.host(node)).collect();
         let wan = network == Network::Wan;
@@ -281,10 +325,8 @@ impl<'a> Cluster<'a> {
             seed: None,
             total: None,
         })?;
-        let took_ms = answer.took_ms.ok_or("the views were not complete within the limit")?;
-        self.add(figure, seconds(took_ms));
-        self.add(Figure::Failures, Some(answer.failed as f64));
-        Ok(())
+        answer.took_ms.ok_or("the views were not complete within the limit")?;
+        Ok(answer)
     }
 
     /// Measures the steady state, and returns a node's bytes per second. `empty` is the usage of

@@ -20,20 +20,16 @@ use crate::plot::{self, Plot};
 /// The README line that precedes the table.
 const README_MARK: &str = "<!-- `bench page` writes this table. -->\n\n";
 const README_COLUMNS: [Column; 3] = [Column::Net, Column::Quic, Column::Go];
-/// The README's rows. They include each row in which Go is best.
-const README_LAN_ROWS: [Figure; 5] = [
-    Figure::Join,
-    Figure::SteadyMemory,
-    Figure::BusyMemory,
-    Figure::SteadyTraffic,
-    Figure::FirstMessage,
-];
-const README_WAN_ROWS: [Figure; 6] = [
+/// The README's rows. They include each subject in which Go is best.
+const README_LAN_ROWS: [Figure; 4] =
+    [Figure::Join, Figure::SteadyMemory, Figure::SteadyTraffic, Figure::FirstMessage];
+const README_WAN_ROWS: [Figure; 7] = [
     Figure::LastDetection,
     Figure::LostHost,
     Figure::SteadyTraffic,
     Figure::FirstMessage,
     Figure::BroadcastCost,
+    Figure::RegionCost,
     Figure::BroadcastsAfterCut,
 ];
 
