@@ -1,5 +1,8 @@
 //! Logging. Each kind of message is rate limited, so that peers can't fill the disk.
 //!
+//! The limit is one line per 10 s, but 30 for each kind about keys, and 1,000 for joins, failures
+//! and leaves together. The agent's warnings about event handlers have none.
+//!
 //! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs
 //! the operator's attention. `error` reports a panic of the application.
 //!

@@ -147,7 +147,8 @@ impl MemoryNetwork {
     /// Creates a network with perfect links.
     ///
     /// `seed` determines losses, duplicates and jitter, and the random choices of the nodes on this
-    /// network.
+    /// network. Generated keys are truly random and change how well messages compress, so a run
+    /// that combines key rotation, compression and a bandwidth limit doesn't repeat.
     pub fn new(seed: u64) -> Self {
         let table = Table { next_port: FIRST_FREE_PORT, sweep_at: 64, ..Table::default() };
         Self {

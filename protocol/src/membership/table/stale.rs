@@ -10,8 +10,8 @@
 //! this node also probes the subject next.
 //!
 //! A partition of only a few probe intervals ends before this node suspects the whole other side,
-//! so some stale reports still get through. Zones narrow that gap, because two cut-off members
-//! are enough to distrust what its zone reports about other zones.
+//! so some stale reports still get through, as do those that Go nodes spread. Zones narrow that
+//! gap, because two cut-off members are enough to distrust what its zone reports about other zones.
 
 use std::time::Instant;
 
