@@ -48,7 +48,7 @@ fn read(
     packet: &[u8],
     mut inspect: impl FnMut(&Message<'_>),
 ) -> Option<Content> {
-    let mut packet = reader.read(format, packet).ok()?.with_extensions();
+    let mut packet = reader.read(format, packet).ok()?;
     let dialect = packet.dialect();
     let mut content = Content { stamp: packet.take_stamp(), parts: Vec::new() };
     packet.for_each(|message| {

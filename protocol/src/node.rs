@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Deref;
 
 use bytes::Bytes;
@@ -259,15 +259,7 @@ impl Node {
 #[inline]
 #[doc(hidden)]
 pub fn canonical(addr: SocketAddr) -> SocketAddr {
-    SocketAddr::new(canonical_ip(addr.ip()), addr.port())
-}
-
-#[inline]
-pub(crate) fn canonical_ip(ip: IpAddr) -> IpAddr {
-    match ip {
-        IpAddr::V6(v6) => v6.to_ipv4_mapped().map_or(ip, IpAddr::V4),
-        IpAddr::V4(_) => ip,
-    }
+    SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
 /// The state of a member, as this node has it (SWIM §4.2).

@@ -1,10 +1,10 @@
 //! Validates names and addresses in both wire formats.
 
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use crate::field_error::BodyError;
 use crate::field_error::NameError;
-use crate::node::{MAX_NAME_BYTES, canonical};
+use crate::node::MAX_NAME_BYTES;
 
 #[inline]
 pub(super) fn name(name: &str) -> Result<&str, BodyError> {
@@ -30,13 +30,8 @@ pub(super) fn ip(bytes: &[u8]) -> Result<IpAddr, BodyError> {
 /// Canonicalises an address, rejecting any that a node can't have.
 #[inline(always)]
 pub(super) fn address(ip: IpAddr, port: u16) -> Result<SocketAddr, BodyError> {
-    let addr = match ip {
-        IpAddr::V4(v4) => SocketAddr::V4(SocketAddrV4::new(v4, port)),
-        IpAddr::V6(_) => canonical(SocketAddr::new(ip, port)),
-    };
-    let impossible = match addr {
-        SocketAddr::V4(v4) => v4.ip().is_unspecified() || v4.ip().is_multicast(),
-        SocketAddr::V6(v6) => v6.ip().is_unspecified() || v6.ip().is_multicast(),
-    };
+    let ip = ip.to_canonical();
+    let addr = SocketAddr::new(ip, port);
+    let impossible = ip.is_unspecified() || ip.is_multicast();
     if port == 0 || impossible { Err(BodyError::Address(addr)) } else { Ok(addr) }
 }

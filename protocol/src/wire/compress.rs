@@ -12,9 +12,10 @@ const MIN_BYTES: usize = 256;
 const MAX_RATIO: usize = 255;
 
 /// What a node compresses, in either wire format.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Compression {
     /// Nothing.
+    #[default]
     Off,
     /// Only content without application data, so that its encrypted length reveals none.
     ProtocolOnly,

@@ -230,14 +230,13 @@ pub struct PacketReader {
 #[derive(Debug)]
 pub struct Packet<'a> {
     dialect: Dialect,
-    content_bytes: usize,
     content: Content<'a>,
 }
 
 #[derive(Debug)]
 enum Content<'a> {
     Native(PacketMessages<'a>),
-    Hashicorp { packet: &'a [u8], unpacked: &'a hashicorp::Unpacked, has_extensions: bool },
+    Hashicorp { packet: &'a [u8], unpacked: &'a hashicorp::Unpacked },
 }
 
 impl PacketReader {
@@ -258,20 +257,16 @@ impl PacketReader {
     ) -> Result<Packet<'a>, PacketError> {
         let first = *packet.first().ok_or(PacketError::Truncated)?;
         let dialect = format.dialect_of(first).ok_or(PacketError::WrongFormat { first })?;
-        match dialect {
+        let content = match dialect {
             Dialect::Native => {
-                let plain = native::inflate(packet, &mut self.inflated)?;
-                let content = Content::Native(native::read_packet(plain)?);
-                Ok(Packet { dialect, content_bytes: plain.len(), content })
+                Content::Native(native::read_packet(native::inflate(packet, &mut self.inflated)?)?)
             }
             Dialect::Hashicorp => {
                 hashicorp::unpack(packet, &mut self.unpacked)?;
-                let unpacked = &self.unpacked;
-                let content_bytes = unpacked.content_bytes();
-                let content = Content::Hashicorp { packet, unpacked, has_extensions: false };
-                Ok(Packet { dialect, content_bytes, content })
+                Content::Hashicorp { packet, unpacked: &self.unpacked }
             }
-        }
+        };
+        Ok(Packet { dialect, content })
     }
 }
 
@@ -279,11 +274,6 @@ impl Packet<'_> {
     /// Returns the format of the packet.
     pub fn dialect(&self) -> Dialect {
         self.dialect
-    }
-
-    /// Returns the size of the decompressed content in bytes.
-    pub fn content_bytes(&self) -> usize {
-        self.content_bytes
     }
 
     /// Removes and returns the stamp of the packet, if it has one.
@@ -294,34 +284,13 @@ impl Packet<'_> {
         }
     }
 
-    /// Lets the packet return an announcement with extensions as [`Message::ExtendedAlive`].
-    /// Otherwise it is a [`Message::Alive`]. The same holds for [`Message::WitnessedSuspect`],
-    /// [`Message::ProvenDead`] and [`Message::LeaveOfRun`].
-    #[must_use]
-    pub fn with_extensions(self) -> Self {
-        let content = match self.content {
-            Content::Native(messages) => Content::Native(messages.with_extensions()),
-            Content::Hashicorp { packet, unpacked, .. } => {
-                Content::Hashicorp { packet, unpacked, has_extensions: true }
-            }
-        };
-        Self { content, ..self }
-    }
-
     /// Passes each message to `take`, in order.
     ///
     /// An invalid part does not affect the others. An error in the framing is the last item.
-    pub fn for_each(self, mut take: impl FnMut(Result<Message<'_>, PacketError>)) {
+    pub fn for_each(self, take: impl FnMut(Result<Message<'_>, PacketError>)) {
         match self.content {
             Content::Native(messages) => messages.for_each(take),
-            Content::Hashicorp { packet, unpacked, has_extensions } => {
-                unpacked.for_each(packet, |message| match message {
-                    Ok(Message::ProvenDead(dead)) if !has_extensions => {
-                        take(Ok(Message::Dead(dead)))
-                    }
-                    message => take(message),
-                });
-            }
+            Content::Hashicorp { packet, unpacked } => unpacked.for_each(packet, take),
         }
     }
 }

@@ -14,7 +14,7 @@
 //! numbers are errors.
 
 use super::native::{self, LengthError};
-use super::stream::{Held, RemoteRecord, SnapshotRecord, StreamLimits, extended_record};
+use super::stream::{Held, RemoteRecord, SnapshotRecord, StreamLimits, read_record};
 use crate::field_error::BodyError;
 
 /// The largest `order`: 2,048 buckets.
@@ -276,14 +276,13 @@ fn read_records(
         if records.len() == max_members {
             return Err(BodyError::Malformed("more records than members are allowed"));
         }
-        let read = native::decode_node_state(body);
-        match read.map(|node| node.map(|node| extended_record(&node, &limits))) {
-            Ok(Some(Ok((record, dropped)))) => {
+        match read_record(body, &limits) {
+            Ok(Some((record, dropped))) => {
                 records.push(record);
                 skipped += usize::from(dropped.is_some());
             }
             // Skip an invalid record without affecting the others.
-            Ok(None | Some(Err(_))) | Err(_) => skipped += 1,
+            Ok(None) | Err(_) => skipped += 1,
         }
     }
     Ok(Records { partitioning, wanted, records, skipped })

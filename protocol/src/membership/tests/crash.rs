@@ -480,7 +480,7 @@ fn the_last_member_queues_a_crash_without_its_proof() {
         let queued = one.queued();
         let is_death = |sent: &&Sent| sent.messages() == [dead(&name, 1, "n0")];
         let death = queued.iter().find(is_death).expect("a queued death");
-        let mut messages = read_packet(&death.bytes).unwrap().with_extensions();
+        let mut messages = read_packet(&death.bytes).unwrap();
         let has_proof = messages.any(|message| message == Ok(crashed(&name, 1, "n0")));
         assert_eq!(has_proof, is_proven, "{others} other members");
     }

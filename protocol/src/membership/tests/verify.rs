@@ -59,12 +59,7 @@ fn leave_messages_and_proven_deaths_count_at_once() {
     assert_eq!([one.state(1), one.state(3)], [Some(NodeState::Dead), Some(NodeState::Left)]);
     one.advance(ms(1));
     let forwarded = one.sent().remove(0);
-    assert!(
-        read_packet(&forwarded.bytes)
-            .unwrap()
-            .with_extensions()
-            .any(|message| message == Ok(proven))
-    );
+    assert!(read_packet(&forwarded.bytes).unwrap().any(|message| message == Ok(proven)));
     // Readers without the flag get an ordinary death.
     assert!(forwarded.messages().contains(&dead("n1", 1, "n2")));
 }

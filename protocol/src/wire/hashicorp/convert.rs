@@ -342,5 +342,5 @@ fn ip(field: &Bytes<'_>) -> Result<IpAddr, BodyError> {
 }
 
 fn is_wide_ipv4(ip: IpAddr) -> bool {
-    ip.is_ipv6() && canonical(SocketAddr::new(ip, 0)).is_ipv4()
+    ip.is_ipv6() && ip.to_canonical().is_ipv4()
 }

@@ -172,14 +172,6 @@ pub(crate) fn unpack(packet: &[u8], to: &mut Unpacked) -> Result<(), PacketError
 }
 
 impl Unpacked {
-    pub(crate) fn content_bytes(&self) -> usize {
-        let len = |part: &Part| match part {
-            Part::Packet(range) | Part::Inflated(range) => range.len(),
-            Part::Bad(_) => 0,
-        };
-        self.parts.iter().map(len).sum()
-    }
-
     /// Excludes the decoder's table.
     #[cfg(test)]
     pub(crate) fn reserved_bytes(&self) -> usize {

@@ -10,7 +10,6 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::body::{self, Body};
 use super::msgpack::{ReadError, Reader};
 use super::{convert, kind, lzw};
-use crate::message::Message;
 use crate::wire::compress::CompressionError;
 use crate::wire::stream::{
     RemoteState, SnapshotRecord, StreamError, StreamItem, StreamLimits, ack_item, bad, ping_item,
@@ -21,10 +20,6 @@ use crate::wire::stream::{
 const MAX_OBJECT_BYTES: usize = 128 * 1024;
 /// Messages that decompress to at most this size don't need the caller's permission.
 const FREE_INFLATED_BYTES: usize = 64 * 1024;
-
-pub(crate) fn write_message(message: &Message<'_>, out: &mut Vec<u8>) {
-    convert::encode_part(message, usize::MAX, out);
-}
 
 pub(crate) fn write_user_header(len: usize, out: &mut Vec<u8>) {
     out.push(kind::USER);
@@ -56,7 +51,7 @@ fn length(len: usize) -> i64 {
 }
 
 /// Incrementally parses the single message in one direction of a stream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct MessageReader {
     limits: StreamLimits,
     /// Assumed for nodes that send no port.
@@ -80,9 +75,10 @@ pub(crate) struct MessageReader {
 }
 
 /// Whether we may decompress a large message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Permission {
     /// Decompress without asking.
+    #[default]
     Granted,
     /// Ask the caller first.
     Required,
@@ -90,8 +86,9 @@ enum Permission {
     Requested(usize),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Next {
+    #[default]
     Kind,
     Body(u8),
     User {
@@ -117,20 +114,7 @@ enum Step {
 
 impl MessageReader {
     pub(crate) fn new(limits: StreamLimits, default_port: u16) -> Self {
-        Self {
-            limits,
-            default_port,
-            arrived: BytesMut::new(),
-            read: 0,
-            needs: 0,
-            inflated: false,
-            permission: Permission::Granted,
-            next: Next::Kind,
-            failed: None,
-            announces_native: false,
-            #[cfg(test)]
-            tried: (0, 0),
-        }
+        Self { limits, default_port, ..Self::default() }
     }
 
     pub(crate) fn ask_before_inflating(&mut self) {

@@ -116,38 +116,28 @@ impl<'a> Field<'a> for u8 {
     }
 }
 
-impl<'a> Field<'a> for u16 {
-    #[inline]
-    fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
-        match u8::read(from)? {
-            byte @ 0..=ONE_BYTE => Ok(byte.into()),
-            TWO_BYTES => Ok(u16::from_le_bytes(from.array()?)),
-            _ => Err(OUT_OF_RANGE),
-        }
-    }
+/// Implements a number that is shorter than `u64`, and whose longest form has this marker.
+macro_rules! short_number {
+    ($type:ty, $longest:ident) => {
+        impl<'a> Field<'a> for $type {
+            #[inline]
+            fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
+                if from.0.first().is_some_and(|marker| *marker > $longest) {
+                    return Err(OUT_OF_RANGE);
+                }
+                u64::read(from).map(|number| number as Self)
+            }
 
-    #[inline(always)]
-    fn write(&self, out: &mut impl Sink) {
-        u64::from(*self).write(out);
-    }
+            #[inline(always)]
+            fn write(&self, out: &mut impl Sink) {
+                u64::from(*self).write(out);
+            }
+        }
+    };
 }
 
-impl<'a> Field<'a> for u32 {
-    #[inline]
-    fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
-        match u8::read(from)? {
-            byte @ 0..=ONE_BYTE => Ok(byte.into()),
-            TWO_BYTES => Ok(u16::from_le_bytes(from.array()?).into()),
-            FOUR_BYTES => Ok(u32::from_le_bytes(from.array()?)),
-            _ => Err(OUT_OF_RANGE),
-        }
-    }
-
-    #[inline(always)]
-    fn write(&self, out: &mut impl Sink) {
-        u64::from(*self).write(out);
-    }
-}
+short_number!(u16, TWO_BYTES);
+short_number!(u32, FOUR_BYTES);
 
 impl<'a> Field<'a> for u64 {
     #[inline]

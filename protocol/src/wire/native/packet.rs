@@ -1,10 +1,7 @@
 //! Native packets: a header, then parts, which may be compressed together. Messages borrow from the
 //! packet.
 
-use super::{
-    LengthError, MAGIC, VERSION, decode_announcement, decode_body, decode_with_evidence,
-    take_counted,
-};
+use super::{LengthError, MAGIC, VERSION, decode_body, take_counted};
 use crate::message::{Message, MessageKind};
 use crate::replay::Stamp;
 use crate::wire::checksum::crc32;
@@ -80,7 +77,7 @@ pub fn read_packet(packet: &[u8]) -> Result<PacketMessages<'_>, PacketError> {
     if flags & IS_COMPRESSED != 0 {
         return Err(PacketError::UnknownFlags(flags));
     }
-    Ok(PacketMessages { rest, extended: false })
+    Ok(PacketMessages { rest })
 }
 
 /// Validates the header and checksum, and returns the flags and the remaining bytes.
@@ -115,20 +112,9 @@ fn read_header(packet: &[u8]) -> Result<(u8, &[u8]), PacketError> {
 #[derive(Clone, Debug)]
 pub struct PacketMessages<'a> {
     rest: &'a [u8],
-    extended: bool,
 }
 
 impl<'a> PacketMessages<'a> {
-    /// Returns an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a
-    /// [`Message::Alive`].
-    ///
-    /// The same holds for [`Message::WitnessedSuspect`], [`Message::ProvenDead`] and
-    /// [`Message::LeaveOfRun`].
-    #[must_use]
-    pub fn with_extensions(self) -> Self {
-        Self { extended: true, ..self }
-    }
-
     pub(in super::super) fn take_stamp(&mut self) -> Option<Stamp> {
         Stamp::take(&mut self.rest)
     }
@@ -144,15 +130,7 @@ impl<'a> PacketMessages<'a> {
         })?;
         self.rest = rest;
         let kind = MessageKind::from_number(number).ok_or(PacketError::UnknownKind(number))?;
-        // Convert the error in each arm, to avoid copying the large message.
-        let bad = |error| PacketError::Body { kind, error };
-        match kind {
-            MessageKind::Alive if self.extended => decode_announcement(body).map_err(bad),
-            MessageKind::Suspect | MessageKind::Dead if self.extended => {
-                decode_with_evidence(kind, body).map_err(bad)
-            }
-            _ => decode_body(kind, body).map_err(bad),
-        }
+        decode_body(kind, body).map_err(|error| PacketError::Body { kind, error })
     }
 }
 

@@ -33,12 +33,6 @@ fn read_parts(parts: &[u8]) -> Vec<Result<Message<'_>, PacketError>> {
     read_packet(packet).unwrap().collect()
 }
 
-/// Does the same, and also reads the extensions of announcements.
-fn read_extended(parts: &[u8]) -> Vec<Result<Message<'_>, PacketError>> {
-    let packet = [&hex("4d 01 00")[..], parts].concat().leak();
-    read_packet(packet).unwrap().with_extensions().collect()
-}
-
 /// Returns a part of this kind and body, with its length.
 fn framed(digits: &str) -> Vec<u8> {
     let bytes = hex(digits);
@@ -153,20 +147,18 @@ fn extensions_have_exact_bytes() {
     let mut encoded = Vec::new();
     Dialect::Native.encode(&extended, &mut encoded);
     assert_eq!(encoded, part);
-    assert_eq!(read_extended(&part), [Ok(extended)]);
-    // A reader that does not request extensions gets the message without them.
-    assert_eq!(read_parts(&part), [Ok(Message::Alive(alive))]);
+    assert_eq!(read_parts(&part), [Ok(extended)]);
     // The encoder has another path for a long body.
     let long = Message::announcement(Alive { meta: &[7; 200], ..alive }, &[9, 1, 5]);
     encoded.clear();
     Dialect::Native.encode(&long, &mut encoded);
     assert!(encoded.ends_with(&hex("06 010502000000 03 090105")));
-    assert_eq!(read_extended(&encoded), [Ok(long)]);
+    assert_eq!(read_parts(&encoded), [Ok(long)]);
     // An empty field is the same as none, and later bytes are ignored.
     let body = "06 01 00 0162 04 0a000002 fb0a1f 016d 06 010502000000";
     let behind = framed(&format!("{body} 03 010101 ffff"));
-    assert_eq!(read_extended(&behind), [Ok(Message::announcement(alive, &[1, 1, 1]))]);
-    assert_eq!(read_extended(&framed(&format!("{body} 00"))), [Ok(Message::Alive(alive))]);
+    assert_eq!(read_parts(&behind), [Ok(Message::announcement(alive, &[1, 1, 1]))]);
+    assert_eq!(read_parts(&framed(&format!("{body} 00"))), [Ok(Message::Alive(alive))]);
     // Go's format has no extensions.
     let mut go = [Vec::new(), Vec::new()];
     Dialect::Hashicorp.encode(&extended, &mut go[0]);
@@ -178,7 +170,7 @@ fn extensions_have_exact_bytes() {
 fn an_announcement_counts_without_a_field_that_is_cut_off() {
     for cut in ["09 0101", "ff", "fb 01"] {
         let part = framed(&format!("06 01 00 0162 04 0a000002 fb0a1f 00 00 {cut}"));
-        let read = read_extended(&part);
+        let read = read_parts(&part);
         let [Ok(Message::ExtendedAlive(extended))] = &read[..] else { panic!("{read:?}") };
         assert_eq!(extended.alive.node, "b");
         assert!(Extensions::from_bytes(extended.extensions).is_err());

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use memberlist_protocol::canonical;
-use memberlist_protocol::message::Message;
+use memberlist_protocol::message::{ExtendedAlive, LeaveOfRun, Message};
 use serde_json::{Value, json};
 
 /// Reads a duration as Go prints it: `1h0m0s`, `2.5s`, `300ms`.
@@ -35,7 +35,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
 /// Describes one of our broadcasts in the form that [`broadcast`] returns.
 pub(crate) fn describe(message: &Message<'_>) -> Value {
     match message {
-        Message::Alive(alive) => json!({
+        Message::Alive(alive) | Message::ExtendedAlive(ExtendedAlive { alive, .. }) => json!({
             "kind": "alive",
             "node": alive.node,
             "incarnation": alive.incarnation,
@@ -45,7 +45,9 @@ pub(crate) fn describe(message: &Message<'_>) -> Value {
             "vsn": alive.versions.as_bytes(),
         }),
         Message::Suspect(m) => suspect_or_dead("suspect", m.node, m.incarnation, m.from),
-        Message::Dead(m) => suspect_or_dead("dead", m.node, m.incarnation, m.from),
+        Message::Dead(m) | Message::LeaveOfRun(LeaveOfRun { leave: m, .. }) => {
+            suspect_or_dead("dead", m.node, m.incarnation, m.from)
+        }
         other => json!({ "kind": other.kind().as_str() }),
     }
 }

@@ -102,12 +102,12 @@ fn a_bomb_costs_bounded_memory() {
     bombs.push(compound(&parts(&bombs[5], 60_000)));
     let mut reader = PacketReader::default();
     for (i, bomb) in bombs.iter().enumerate() {
-        let mut messages = 0;
+        let mut lengths = Vec::new();
         if let Ok(packet) = reader.read(WireFormat::Hashicorp, bomb) {
-            assert!(packet.content_bytes() <= MOST + bomb.len(), "bomb {i}");
-            packet.for_each(|_| messages += 1);
+            packet.for_each(|message| lengths.push(user_bytes(&message)));
         }
-        assert!(messages <= MOST, "bomb {i}");
+        assert!(lengths.len() <= MOST, "bomb {i}");
+        assert!(lengths.iter().sum::<usize>() <= MOST + bomb.len(), "bomb {i}");
         assert!(reader.reserved_bytes() < MOST_KEPT, "bomb {i}: {}", reader.reserved_bytes());
     }
 }
@@ -148,17 +148,20 @@ fn a_reader_keeps_nothing_of_earlier_packets() {
     }
 }
 
+fn user_bytes(message: &Result<Message<'_>, PacketError>) -> usize {
+    if let Ok(Message::User(bytes)) = message { bytes.len() } else { 0 }
+}
+
 /// Checks what must hold for any bytes.
 fn check(bytes: &[u8]) {
     let (mut reader, mut understood) = (PacketReader::default(), Vec::new());
     let Ok(packet) = reader.read(WireFormat::Hashicorp, bytes) else { return };
-    assert!(packet.content_bytes() <= MOST + bytes.len());
-    let mut messages = 0;
+    let mut content_bytes = 0;
     packet.for_each(|message| {
-        messages += 1;
+        content_bytes += user_bytes(&message).max(1);
         understood.extend(message.map(|message| part(&message)));
     });
-    assert!(messages <= MOST + bytes.len());
+    assert!(content_bytes <= MOST + bytes.len());
     assert!(reader.reserved_bytes() < MOST_KEPT);
     // Every decoded message can be encoded again, with the same meaning.
     for part in understood.into_iter().filter(|part| part.len() > 1) {
