@@ -2,26 +2,22 @@
 
 use std::time::{Duration, Instant};
 
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
 /// A fixed-window rate limiter.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Rate {
-    time: Duration,
-    since: Instant,
+    ends_at: Option<Instant>,
     count: u32,
 }
 
 impl Rate {
-    pub(crate) fn new(time: Duration, now: Instant) -> Self {
-        Self { time, since: now, count: 0 }
-    }
-
     /// Counts an event, and returns whether this window is still within `most`.
-    pub(crate) fn allows(&mut self, most: u32, now: Instant) -> bool {
-        if now.saturating_duration_since(self.since) >= self.time {
-            self.since = now;
-            self.count = 0;
+    pub(crate) fn allows(&mut self, most: u32, window: Duration, now: Instant) -> bool {
+        if self.ends_at.is_none_or(|end| end <= now) {
+            *self = Self { ends_at: Some(now + window), count: 0 };
         }
-        self.count = self.count.saturating_add(1);
+        self.add(1);
         self.count <= most
     }
 

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt};
+use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt, TryStreamExt};
 use memberlist_protocol::{Finding, Member, NodeId, Peer};
 use memberlist_transport::lock;
 use tokio::sync::oneshot;
@@ -105,28 +105,17 @@ impl Inner {
             // Our address may have just changed, and the join must announce the current one.
             check_address(&*self.transport, &self.shared.commands).await?;
 
-            let mut running: FuturesUnordered<_> = (seeds.into_iter())
-                .enumerate()
-                .map(|(at, seed)| async move { (at, self.join_seed(seed, false).await) })
-                .collect();
-            if running.is_empty() {
+            if seeds.is_empty() {
                 return Err(JoinError::NoSeeds);
             }
 
-            let mut results = Vec::new();
-            loop {
-                // Don't wait for a slow name lookup after shutdown.
-                let next = tokio::select! {
-                    biased;
-                    next = running.next() => next,
-                    () = self.alive.closed() => return Err(Closed.into()),
-                };
-                let Some((at, result)) = next else { break };
-                results.push((at, result?));
-            }
-            // Return the results in the caller's order.
-            results.sort_by_key(|(at, _)| *at);
-            let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
+            let joins = seeds.into_iter().map(|seed| self.join_seed(seed, false));
+            // Don't wait for a slow name lookup after shutdown.
+            let results: Vec<SeedResult> = tokio::select! {
+                biased;
+                results = joins.collect::<FuturesOrdered<_>>().try_collect() => results?,
+                () = self.alive.closed() => return Err(Closed.into()),
+            };
 
             self.note_rejection(&results);
             if results.iter().any(SeedResult::is_joined) {

@@ -38,6 +38,7 @@ use crate::node::Peer;
 use crate::replay::SessionId;
 use crate::wire::{Compression, PacketReader, WireFormat};
 
+#[derive(Default)]
 pub(crate) struct Io {
     outbox: VecDeque<(Peer, Outgoing)>,
     requests: VecDeque<StreamRequest>,
@@ -61,19 +62,13 @@ pub(crate) struct Io {
 impl Io {
     pub(crate) fn new(config: &Config, session: Option<SessionId>, is_encrypted: bool) -> Self {
         Self {
-            outbox: VecDeque::new(),
-            requests: VecDeque::new(),
-            exchanges: BTreeMap::new(),
-            events: Events::default(),
-            reader: PacketReader::default(),
-            scratch: Vec::new(),
             format: config.wire_format,
-            outer_overhead: 0,
             assured_packet_bytes: config.max_packet_bytes,
             safe_packet_bytes: usize::MAX,
             has_checksum: config.checksum,
             compression: Compression::of(config, is_encrypted),
             sessions: session.map(Sessions::new),
+            ..Self::default()
         }
     }
 

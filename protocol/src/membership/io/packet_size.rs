@@ -9,12 +9,11 @@ use super::outgoing::Outgoing;
 use crate::config::ALIVE_FIXED_BYTES;
 use crate::membership::Membership;
 use crate::membership::user::supplied::MESSAGE_OVERHEAD;
-use crate::node::Peer;
+use crate::node::{MAX_NAME_BYTES, Peer};
 use crate::replay::Stamp;
 use crate::stats::DropReason;
 use crate::wire::Room;
 
-const MAX_NAME_BYTES: usize = 255;
 /// How far into each queue we look for large items. Items that were skipped for their size end up
 /// at the front.
 const LOOKED_AT: usize = 32;

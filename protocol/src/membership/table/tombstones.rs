@@ -44,7 +44,7 @@ pub struct Tombstone {
 /// raised the recorded incarnation beyond what the restarted member can refute.
 const REJECTION_WINDOWS: u32 = 10;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Tombstones {
     by_age: BTreeMap<u64, Tombstone>,
     by_name: HashMap<NodeId, u64, SeedableRandomState>,
