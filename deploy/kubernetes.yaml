@@ -50,7 +50,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: localhost/memberlist-agent:0.3.0
+          image: localhost/memberlist-agent:0.4.0
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)
