@@ -52,7 +52,7 @@ figures! {
     JoinMemory: Bytes, Less, "memory per node after the join";
     Broadcast: Seconds, Less, "broadcast to all";
     BroadcastCost: Bytes, Less, "traffic per member for an 800-byte broadcast";
-    RegionCost: Bytes, Less, "traffic between three regions for that broadcast";
+    RegionCost: Bytes, Less, "traffic between three regions for an 800-byte broadcast";
     BroadcastsAfterCut: Percent, More, "broadcasts that arrive after a 10 s cut";
     FirstDetection: Seconds, Less, "first detection of a killed node";
     LastDetection: Seconds, Less, "all detect a killed process";

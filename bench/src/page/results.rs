@@ -16,6 +16,8 @@ use crate::cluster::report::Machine;
 pub enum Slice {
     /// 40 nodes with a key, over a WAN with delay and loss
     Distance,
+    /// The traffic of broadcasts between three regions of that WAN
+    Regions,
     /// 100 nodes with a key, on a LAN
     Lan,
     /// 30 nodes over QUIC, against the QUIC transport of the `memberlist` crate

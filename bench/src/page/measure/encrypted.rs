@@ -1,4 +1,4 @@
-//! The slices `lan`, `distance` and `quic`: the same steps with encrypted clusters.
+//! The slices `lan`, `distance`, `regions` and `quic`: the same steps with encrypted clusters.
 //!
 //! The clusters mostly wait, so all of them run side by side, each in its own process and network
 //! namespace.
@@ -44,6 +44,8 @@ const REGIONS: usize = 3;
 /// The time between broadcasts across regions. At a lower rate, idle traffic would hide theirs.
 const REGION_INTERVAL: Duration = Duration::from_secs(2);
 
+const KEY_ALONE: &str = "--without-certificates";
+
 /// The node that sends messages, and the node that sends requests. They differ, so that no first
 /// call finds a stream.
 const MESSAGE_SENDER: usize = 1;
@@ -85,8 +87,7 @@ impl Contender {
         Ok(Self { column, library, program: Program { path, args }, steps })
     }
 
-    fn all(plan: &Plan) -> Result<Vec<Self>, String> {
-        const KEY_ALONE: &str = "--without-certificates";
+    fn all(network: Network) -> Result<Vec<Self>, String> {
         // Columns with Go's probe interval are first, because they need the most time to detect the
         // failures.
         let mut all = vec![
@@ -94,15 +95,10 @@ impl Contender {
             Self::new(Column::Quic, Library::Quic, &[KEY_ALONE], Steps::All),
             Self::new(Column::Net, Library::Net, &[], Steps::All),
         ];
-        if plan.network == Network::Wan {
+        if network == Network::Wan {
             let at_5s = ["--probe-interval-ms=5000"];
             all.insert(1, Self::new(Column::NetAt5s, Library::Net, &at_5s, Steps::All));
             all.push(Self::new(Column::Tls, Library::Tcp, &[], Steps::All));
-
-            let zones = format!("--zone-size={}", plan.region_size());
-            all.push(Self::new(Column::Go, Library::Go, &[], Steps::Regions));
-            all.push(Self::new(Column::Quic, Library::Quic, &[KEY_ALONE, &zones], Steps::Regions));
-            all.push(Self::new(Column::Net, Library::Net, &[&zones], Steps::Regions));
         } else {
             let flags = [KEY_ALONE, "--ring"];
             all.push(Self::new(Column::Quic, Library::Quic, &flags, Steps::RingJoin));
@@ -155,7 +151,21 @@ impl Plan {
 
 pub(super) fn measure(network: Network, results: &mut Results) -> Result<(), String> {
     let plan = Plan::new(network, results.settings.clone())?;
-    run_side_by_side(&plan, &Contender::all(&plan)?, results)
+    run_side_by_side(&plan, &Contender::all(network)?, results)
+}
+
+/// Measures the traffic of broadcasts between regions.
+pub(super) fn regions(results: &mut Results) -> Result<(), String> {
+    let mut plan = Plan::new(Network::Wan, results.settings.clone())?;
+    // The join isn't timed here, and Go's sometimes needs several push/pulls.
+    plan.settings.limit_s *= 4;
+    let zones = format!("--zone-size={}", plan.region_size());
+    let contenders = [
+        Contender::new(Column::Go, Library::Go, &[], Steps::Regions)?,
+        Contender::new(Column::Quic, Library::Quic, &[KEY_ALONE, &zones], Steps::Regions)?,
+        Contender::new(Column::Net, Library::Net, &[&zones], Steps::Regions)?,
+    ];
+    run_side_by_side(&plan, &contenders, results)
 }
 
 /// Compares our QUIC transport with that of the `memberlist` crate.

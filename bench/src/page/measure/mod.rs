@@ -2,7 +2,7 @@
 //!
 //! | slice | order of the runs |
 //! |---|---|
-//! | `distance`, `lan`, `quic` | all side by side, 4 s apart; one burst of calls at a time |
+//! | `distance`, `regions`, `lan`, `quic` | all side by side, 4 s apart; one burst of calls at a time |
 //! | `calls`, `life-cycle`, `join` | one after the other, and the libraries alternate |
 //! | `idle` | three rounds; in each, the libraries join one after the other, and then idle side by side |
 //! | `simulation`, `transports` | one after the other |
@@ -47,6 +47,7 @@ pub fn build_programs() -> Result<(), String> {
 pub(super) fn run(slice: Slice, results: &mut Results) -> Result<(), String> {
     match slice {
         Slice::Distance => encrypted::measure(Network::Wan, results),
+        Slice::Regions => encrypted::regions(results),
         Slice::Lan => encrypted::measure(Network::Lan, results),
         Slice::Quic => encrypted::quic(results),
         Slice::Calls => calls::measure(results),

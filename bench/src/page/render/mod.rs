@@ -23,14 +23,14 @@ const README_COLUMNS: [Column; 3] = [Column::Net, Column::Quic, Column::Go];
 /// The README's rows. They include each subject in which Go is best.
 const README_LAN_ROWS: [Figure; 4] =
     [Figure::Join, Figure::SteadyMemory, Figure::SteadyTraffic, Figure::FirstMessage];
-const README_WAN_ROWS: [Figure; 7] = [
-    Figure::LastDetection,
-    Figure::LostHost,
-    Figure::SteadyTraffic,
-    Figure::FirstMessage,
-    Figure::BroadcastCost,
-    Figure::RegionCost,
-    Figure::BroadcastsAfterCut,
+const README_WAN_ROWS: [(Slice, Figure); 7] = [
+    (Slice::Distance, Figure::LastDetection),
+    (Slice::Distance, Figure::LostHost),
+    (Slice::Distance, Figure::SteadyTraffic),
+    (Slice::Distance, Figure::FirstMessage),
+    (Slice::Distance, Figure::BroadcastCost),
+    (Slice::Regions, Figure::RegionCost),
+    (Slice::Distance, Figure::BroadcastsAfterCut),
 ];
 
 /// Returns the page in Markdown. `all` must have every slice.
@@ -51,9 +51,9 @@ pub(super) fn readme(former: &str, all: &AllResults) -> Result<String, String> {
         let title = format!("LAN: {}", figure.title());
         table.add_row(&title, readme_cells(&all[&Slice::Lan], figure));
     }
-    for figure in README_WAN_ROWS {
+    for (slice, figure) in README_WAN_ROWS {
         let title = format!("WAN: {}", figure.title());
-        table.add_row(&title, readme_cells(&all[&Slice::Distance], figure));
+        table.add_row(&title, readme_cells(&all[&slice], figure));
     }
     Ok(format!("{before}{README_MARK}{table}\n\n{after}"))
 }
