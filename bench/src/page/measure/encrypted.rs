@@ -28,6 +28,9 @@ use crate::page::settings::{RUNS, Settings};
 /// The time between the starts of two clusters. It exceeds the usual time of a mass join.
 const STAGGER: Duration = Duration::from_secs(4);
 
+/// The limit of a mass join. Go's sometimes needs several push/pulls, which are minutes apart.
+const JOIN_LIMIT: Duration = Duration::from_secs(600);
+
 const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum random delay before each broadcast. The clusters share a host, so without it two of
 /// them could broadcast in step and compete for the CPU in every sample.
@@ -156,9 +159,7 @@ pub(super) fn measure(network: Network, results: &mut Results) -> Result<(), Str
 
 /// Measures the traffic of broadcasts between regions.
 pub(super) fn regions(results: &mut Results) -> Result<(), String> {
-    let mut plan = Plan::new(Network::Wan, results.settings.clone())?;
-    // The join isn't timed here, and Go's sometimes needs several push/pulls.
-    plan.settings.limit_s *= 4;
+    let plan = Plan::new(Network::Wan, results.settings.clone())?;
     let zones = format!("--zone-size={}", plan.region_size());
     let contenders = [
         Contender::new(Column::Go, Library::Go, &[], Steps::Regions)?,
@@ -328,13 +329,14 @@ impl<'a> Cluster<'a> {
         let wan = network == Network::Wan;
         self.ask(&Command::Create { nodes, encrypted: has_key, first: 0, hosts, wan })?;
 
-        let answer = self.ask(&Command::Join {
+        let join = Command::Join {
             in_flight: simultaneous_joins,
-            limit_ms: self.plan.limit_ms(),
+            limit_ms: JOIN_LIMIT.as_millis() as u64,
             pause_ms: 0,
             seed: None,
             total: None,
-        })?;
+        };
+        let answer = self.worker.ask(&join, JOIN_LIMIT + HANG_PATIENCE)?;
         answer.took_ms.ok_or("the views were not complete within the limit")?;
         Ok(answer)
     }
