@@ -57,12 +57,18 @@ struct State {
 impl AdvertisedAddr {
     /// Chooses the address for a transport whose first socket is `bound`.
     ///
-    /// Unless `wanted` is given, it chooses only addresses in `network`. If that is one of the
-    /// machine's addresses with its prefix, that address is chosen.
+    /// # Errors
+    /// Fails if the network interfaces can't be listed.
+    pub fn new(wanted: Option<SocketAddr>, bound: Local) -> io::Result<Self> {
+        Self::in_network(wanted, None, bound)
+    }
+
+    /// Like [`new`](Self::new), but chooses only addresses in `network`, unless `wanted` is given.
+    /// If `network` is one of the machine's addresses with its prefix, that address is chosen.
     ///
     /// # Errors
-    /// Fails if the network interfaces can't be listed, or the socket has no address in `network`.
-    pub fn new(
+    /// Also fails if the socket has no address in that network.
+    pub fn in_network(
         wanted: Option<SocketAddr>,
         network: Option<IpNet>,
         bound: Local,
@@ -222,7 +228,7 @@ mod tests {
 
     fn advertised(wanted: Option<&str>, bound: &str) -> AdvertisedAddr {
         let bound = Local { addr: bound.parse().unwrap(), dual_stack: false };
-        AdvertisedAddr::new(wanted.map(|addr| addr.parse().unwrap()), None, bound).unwrap()
+        AdvertisedAddr::new(wanted.map(|addr| addr.parse().unwrap()), bound).unwrap()
     }
 
     #[test]
@@ -237,7 +243,7 @@ mod tests {
     fn a_network_limits_the_choice() {
         let choose = |network: &str, bound: &str| {
             let bound = Local { addr: bound.parse().unwrap(), dual_stack: false };
-            let advertised = AdvertisedAddr::new(None, network.parse().ok(), bound);
+            let advertised = AdvertisedAddr::in_network(None, network.parse().ok(), bound);
             advertised.and_then(|it| it.renew()).map_or_else(|e| e.to_string(), |it| it.to_string())
         };
         assert_eq!(choose("127.0.0.0/8", "0.0.0.0:7"), "127.0.0.1:7");
