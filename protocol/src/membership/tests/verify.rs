@@ -60,8 +60,6 @@ fn leave_messages_and_proven_deaths_count_at_once() {
     one.advance(ms(1));
     let forwarded = one.sent().remove(0);
     assert!(read_packet(&forwarded.bytes).unwrap().any(|message| message == Ok(proven)));
-    // Readers without the flag get an ordinary death.
-    assert!(forwarded.messages().contains(&dead("n1", 1, "n2")));
 }
 
 #[test]

@@ -83,8 +83,9 @@ fn a_packet_inflates_to_no_more_than_the_largest_datagram() {
 
 #[test]
 fn a_bomb_costs_bounded_memory() {
-    let larger = compressed(&vec![0; 10_000_000]);
-    let full = compressed(&vec![0; MOST]);
+    let zeros = |len: usize| part(&Message::User(&vec![0; len - 1]));
+    let larger = compressed(&zeros(10_000_000));
+    let full = compressed(&zeros(MOST));
     let empty = compressed(&[]);
     let parts = |part: &[u8], len: usize| vec![part.to_vec(); (len / (part.len() + 2)).min(255)];
     // Empty parts need the most memory for their positions.
