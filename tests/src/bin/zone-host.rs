@@ -73,6 +73,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for i in 0..NODES {
         let mut config = Config::lan(format!("{host}-{i}"));
         config.protocol.zone.clone_from(zone);
+        config.insecure = key.is_empty();
         config.encryption = (!key.is_empty()).then(|| Encryption::from_base64(key)).transpose()?;
         let node = Memberlist::bind(format!("{ip}:{}", FIRST_PORT + i), config).await?;
         tokio::spawn(record(node.clone(), Arc::clone(&delays)));
