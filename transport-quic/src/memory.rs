@@ -43,6 +43,10 @@ impl crate::QuicTransport {
     /// Streams travel in packets too, so only the network's faults for packets apply, and a
     /// crashed process looks like a lost host. Closing the transport frees the address of `host`.
     ///
+    /// To repeat a run exactly, build the runtime with `global_queue_interval(1)`. Whether a late
+    /// handshake packet wakes a task depends on its ciphertext, which differs between runs. By
+    /// default, tokio counts such polls to decide when it runs the tasks that a delegate has woken.
+    ///
     /// # Errors
     /// Fails like [`bind`](Self::bind).
     pub fn in_memory(
