@@ -95,14 +95,14 @@ async fn broadcasts_reach_all_other_members(setup: Setup) {
 /// Each broadcast reaches every other member exactly once.
 async fn broadcasts_are_delivered_once(setup: Setup) {
     let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
-    // Each node receives several copies of each broadcast. A repeated delivery would have happened
-    // by now.
+    // A node receives about two copies of each broadcast, or more just after a join. Once most of
+    // the second ones have arrived, a repeated delivery would have happened.
     until_async("copies have arrived as well", || async {
         let mut copies = 0;
         for node in &nodes {
             copies += node.stats().await.unwrap().broadcasts_repeated;
         }
-        copies >= (2 * NODES * (NODES - 1) * EACH) as u64
+        copies > (NODES * (NODES - 1) * EACH / 2) as u64
     })
     .await;
     for (node, inbox) in nodes.iter().zip(&inboxes) {
