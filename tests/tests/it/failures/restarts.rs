@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use memberlist::{Builder, Config, NodeState};
 
-use memberlist_tests::cluster::{addrs, state, until_state};
+use memberlist_tests::cluster::{addr, addrs, state, until_state};
 use memberlist_tests::wait::{MAX_WAIT, agree, until};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, quick};
+use tokio::time::sleep;
 
 scenarios! {
     connections: [
@@ -200,4 +201,34 @@ async fn until_dead_or_reaped(at: &TestNode, name: &str) {
         state(at, name).is_none_or(|state| state == NodeState::Dead)
     })
     .await;
+}
+
+/// The others have forgotten the member by the time it returns, so it has the same incarnation as
+/// before, and all view digests are equal.
+#[tokio::test(start_paused = true)]
+async fn an_isolated_node_finds_a_member_that_has_restarted_elsewhere() {
+    for seed in 0..3 {
+        let cluster = Cluster::in_memory(seed);
+        let mut nodes = cluster.numbered(8).await;
+        sleep(Duration::from_secs(20)).await;
+        let isolated = nodes.remove(7);
+        let others = [0, 1, 2, 3, 4, 5, 6, 20].map(addr);
+        cluster.network().partition(&[isolated.addr()], &others);
+        kill(nodes.remove(6)).await;
+        sleep(Duration::from_secs(60)).await;
+
+        let back = cluster.start_and_join(20, Builder::new(Config::lan("n6"))).await;
+        back.set_state("role", "cache").await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        let before = isolated.member("n6").unwrap();
+        assert_eq!((before.state, before.addr()), (NodeState::Alive, addr(6)));
+        assert_eq!(before.incarnation, back.local_member().unwrap().incarnation);
+
+        cluster.network().heal();
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(isolated.member("n6").unwrap().addr(), back.addr(), "seed {seed}");
+        // Its pulls have backed off, since they brought only the other run's map.
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(isolated.member_state("n6").get("role"), Some(&b"cache"[..]), "seed {seed}");
+    }
 }
