@@ -39,6 +39,9 @@ const OLD_EVERY: usize = 13;
 const MAX_PACKETS: usize = 32;
 /// The size of a head whose number is below 2^32.
 const HEAD_BYTES: usize = 13;
+/// How many of our probe ticks a member gets to pass on what it has confirmed. If the two of us are
+/// cut off together, we suspect someone within that time.
+const SPREAD_TICKS: u32 = 10;
 /// Broadcasts count as frequent while this many have arrived within [`FREQUENT_WITHIN`]. The state
 /// then tends to change during a repair wave, which keeps the wave from ending.
 const FREQUENT_COUNT: usize = 12;
@@ -127,6 +130,12 @@ impl Membership {
         if gap.is_some_and(|gap| gap.last >= self.user.last_large) {
             self.user.last_large = 0;
         }
+
+        // The confirmer can't pass our broadcasts on to suspects, so its time starts over.
+        if let Some((by, ticks @ 1..)) = &mut self.user.confirmer {
+            let is_up = self.members.get(by).is_some_and(|it| it.state() == NodeState::Alive);
+            *ticks = if is_up && self.members.suspects() > 0 { SPREAD_TICKS } else { *ticks - 1 };
+        }
         self.seek_confirmation(now);
         self.check_pace(now);
     }
@@ -144,11 +153,11 @@ impl Membership {
         last.saturating_sub(confirmed) as usize
     }
 
-    /// Asks again if the member that has just confirmed our broadcasts is gone, since it may have
-    /// been the only one that we could reach.
+    /// Asks again if the member that has confirmed our broadcasts is gone before it could pass them
+    /// on.
     pub(crate) fn revoke_confirmation(&mut self, gone: usize, now: Instant) {
         let confirmer = self.user.confirmer.take_if(|(by, _)| *by == self.members.at(gone).id);
-        if confirmer.is_some_and(|(_, at)| now < at + self.config.stream_timeout) {
+        if confirmer.is_some_and(|(_, ticks)| ticks > 0) {
             self.user.confirmed = self.user.confirmed.saturating_sub(1);
             self.seek_confirmation(now);
         }
@@ -305,7 +314,7 @@ impl Membership {
                 self.user.confirmed = through;
                 // A member that outlasts our leave counts as staying, whatever it does later.
                 let confirmer = sender.name.clone().filter(|_| !self.local.has_left());
-                self.user.confirmer = confirmer.map(|name| (name, now));
+                self.user.confirmer = confirmer.map(|name| (name, SPREAD_TICKS));
             }
             self.user.pace.note_head(heads.sender, head.through);
         }

@@ -71,6 +71,43 @@ async fn members_that_are_cut_off_together_do_not_confirm_each_others_broadcasts
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_confirmation_from_a_member_that_is_cut_off_too_lasts_only_until_its_leave() {
+    for (size, is_quic) in [(3, false), (12, false), (3, true)] {
+        let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
+        world.cut_off(|number| number < 2);
+        world.write(0, 2600).await;
+        sleep(33 * SECOND).await;
+        assert!(world.members[0].0.member_count() > 2);
+        assert_eq!(world.messages(1), [0]);
+
+        world.members[1].0.leave(10 * SECOND).await.unwrap();
+        world.members[1].0.shutdown().await;
+        assert_unconfirmed(world.members[0].0.leave(10 * SECOND).await, (size, is_quic));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_does_not_undo_the_confirmation_of_a_broadcast_that_has_spread() {
+    // In the pair, the outage begins at once, but only the confirmer is missing.
+    for (size, pause, is_leave) in [(3, 30, true), (2, 2, false)] {
+        let mut world = Setup { size, ..STATELESS }.start().await;
+        // Make sure that the second member confirms first.
+        world.cut_off(|number| number == 2);
+        world.write(0, 2600).await;
+        sleep(2 * SECOND).await;
+        world.converge().await;
+        sleep(pause * SECOND).await;
+
+        world.cut_off(|number| number == size - 1);
+        sleep(if is_leave { 20 * SECOND } else { 300 * SECOND }).await;
+        if is_leave {
+            world.members[1].0.leave(10 * SECOND).await.unwrap();
+        }
+        assert_eq!(world.members[0].0.leave(10 * SECOND).await, Ok(()), "{size} members");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_earlier_scale_down_does_not_look_like_a_cluster_that_stops() {
     let mut world = Setup { size: 7, ..STATELESS }.start().await;
     for (node, _) in &world.members[3..] {
