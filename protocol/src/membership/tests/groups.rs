@@ -50,6 +50,22 @@ fn the_majority_stays_steady_in_cuts_that_end_before_a_death() {
 
 #[test]
 #[ignore = "slow"]
+fn the_majority_stays_steady_if_each_cut_follows_the_last_within_seconds() {
+    // With the `local` preset, the members that returned are dead again before the reunion is over.
+    for (config, members, group, up) in [(Config::lan(), 23, 8, 4), (Config::local(), 9, 4, 2)] {
+        let mut net = running(members, config);
+        for _ in 0..8 {
+            net.lose(move |from, to, _| (from < group) != (to < group));
+            net.run(secs(12));
+            net.lose_nothing();
+            net.run(secs(up));
+        }
+        assert_eq!(marked(&net), Vec::from_iter(0..group), "{group} of {members}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn the_majority_stays_steady_in_cuts_of_one_direction() {
     for is_sending_blocked in [false, true] {
         let mut net = running(12, Config::lan());
