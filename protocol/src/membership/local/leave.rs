@@ -60,6 +60,7 @@ impl Membership {
         // Even a repeated call cancels any rejoin, so that a pending join can't revive us.
         self.local.is_returning = false;
         self.end_deferred_joins();
+        self.user.horizon.has_joined = false;
 
         if let Some(running) = self.local.leave_operation {
             return running;
@@ -94,7 +95,6 @@ impl Membership {
             |id: &str| self.members.get(id).is_some_and(|it| it.state() == NodeState::Left);
         self.gossip.keep_updates_about(|id| *id == self.local.id || has_left(id), &mut self.io);
         self.sync.abort_delta();
-        self.user.horizon.note_leave();
         self.end_suspicions(now);
         self.crash.stop_watching(&mut self.io);
     }

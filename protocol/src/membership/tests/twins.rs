@@ -3,7 +3,7 @@
 use super::member_state::set;
 use super::*;
 use crate::membership::{StreamAnswer, StreamQuestion};
-use crate::{Extensions, Finding, RunId};
+use crate::{Extensions, Finding, Priority, Relation, RunId};
 
 fn join(net: &mut Net, host: usize, seed: usize) {
     net.call(host, |machine, _| machine.join(peer(seed)));
@@ -129,6 +129,30 @@ fn a_loser_that_leaves_stays_silent_and_out() {
     net.run(secs(60));
     assert!(net.hosts[loser].machine.has_left() && net.log.iter().all(|(from, _)| *from != loser));
     assert!(net.state(0, 4).is_none_or(NodeState::is_gone));
+}
+
+#[test]
+fn a_loser_that_returns_gets_the_broadcasts_that_it_has_missed_or_is_told() {
+    for (seconds, received, told) in [(30, 1, 0), (400, 0, 1)] {
+        let mut net = hosts(1);
+        for (host, seed) in [(1, 0), (4, 0), (3, 2), (5, 2), (0, 2)] {
+            join(&mut net, host, seed);
+        }
+        net.run(secs(30));
+        let (winner, loser) = if is_listed_by_all(&net, 4) { (4, 5) } else { (5, 4) };
+        net.call(0, |machine, now| {
+            machine.broadcast(b"x", Relation::Unique, Priority::Normal, now)
+        })
+        .unwrap();
+        net.run(secs(seconds));
+
+        net.crash(winner);
+        net.run(secs(90));
+        assert!(is_listed_by_all(&net, loser));
+        let events = || net.hosts[loser].events.iter().map(|(_, event)| event);
+        assert_eq!(events().filter(|it| matches!(it, Event::UserMessage { .. })).count(), received);
+        assert_eq!(events().filter(|it| **it == Event::BroadcastsMissed).count(), told);
+    }
 }
 
 /// Returns the network and the loser, after it has noticed that the winner is gone. The only other

@@ -11,7 +11,8 @@ use crate::node::{NodeId, Peer};
 pub(crate) struct Horizon {
     /// When we started, or when our join began.
     pub(super) joined_at: Option<Instant>,
-    has_joined: bool,
+    /// Cleared by a leave, but not by the loss of our name, which the application didn't ask for.
+    pub(crate) has_joined: bool,
     /// The member whose application state we got at our join.
     pub(super) seed: Option<NodeId>,
 }
@@ -41,9 +42,5 @@ impl Horizon {
         if !std::mem::replace(&mut self.has_joined, true) {
             self.seed = with.cloned();
         }
-    }
-
-    pub(crate) fn note_leave(&mut self) {
-        self.has_joined = false;
     }
 }
