@@ -505,6 +505,24 @@ fn the_leave_message_of_another_run_starts_a_probe() {
 }
 
 #[test]
+fn the_map_of_another_run_starts_a_probe_that_displaces_no_other() {
+    for ring_probes in [true, false] {
+        let mut net = Net::complete(40, Config { ring_probes, ..Config::lan() }, false, 1);
+        net.run(secs(5));
+        let probes = |net: &Net| {
+            ["n20", "n30"].map(|it| net.hosts[0].machine.explain(it, net.now).unwrap().probes.len())
+        };
+        assert_eq!(probes(&net), [0, 0]);
+
+        for member in ["n20", "n30"] {
+            assert!(net.call(0, |machine, now| machine.show_other_run(member, now)));
+        }
+        net.run(secs(2));
+        assert_eq!(probes(&net), [usize::from(ring_probes), 0]);
+    }
+}
+
+#[test]
 fn a_process_that_returns_to_a_snapshot_begins_a_new_run() {
     let write = |net: &mut Net, key: &str| {
         let batch = StateBatch::new().set(key, "value");
