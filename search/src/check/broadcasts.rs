@@ -20,6 +20,8 @@ const SURVIVED_INTERVALS: u32 = 5;
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 /// How long logs keep a broadcast.
 const LOG_AGE: Duration = Duration::from_secs(300);
+/// The size of a full response to a pull.
+const PULL_BYTES: f64 = (1 << 20) as f64;
 
 struct Broadcast {
     from: Rc<Process>,
@@ -114,7 +116,7 @@ pub(super) fn check_losses(world: &World) {
             let detail = format!("broadcast {number} of {from} has never reached {missed}");
             let keeps_up = scenario.flood_before(accepted_at).is_some_and(|flood| {
                 let period = flood.at..=world.now();
-                !scenario.delays_messages(missed.slot, &period) && !is_slower(world, missed, flood)
+                !scenario.delays_messages(missed.slot, &period) && !is_excused(world, missed, flood)
             });
             if keeps_up {
                 report(world, Promise::FloodArrives, accepted_at, &detail);
@@ -127,21 +129,32 @@ pub(super) fn check_losses(world: &World) {
 
     // A member that is far behind may give up on a gap that a pull still closes.
     let flood = scenario.flood_before(world.now());
-    needlessly_told.retain(|id, _| flood.is_none_or(|it| !is_slower(world, &processes[*id], it)));
+    needlessly_told.retain(|id, _| flood.is_none_or(|it| !is_excused(world, &processes[*id], it)));
     for (id, at) in needlessly_told.into_iter().filter(|(id, _)| processes[*id].is_running()) {
         let detail = format!("{} has every broadcast since its start", processes[id]);
         report(world, Promise::ReportedLossIsReal, at, &detail);
     }
 }
 
-/// Returns whether the process has a narrow link during the flood, while most others don't.
+/// Returns whether the links during the flood are too narrow for the process to get everything.
+fn is_excused(world: &World, process: &Process, flood: &Step) -> bool {
+    let timeout = world.scenario.settings.protocol().stream_timeout.as_secs_f64();
+    let outlasts_timeout = |step: &Step| match step.action {
+        Action::Throttle { bytes_per_second, .. } => bytes_per_second as f64 * timeout < PULL_BYTES,
+        _ => false,
+    };
+    let mut steps = world.scenario.steps.iter().filter(|step| step.at == flood.at);
+    steps.any(outlasts_timeout) || is_slower(world, process, flood)
+}
+
+/// Returns whether the process has a narrow link during the flood, while at least half don't.
 fn is_slower(world: &World, process: &Process, flood: &Step) -> bool {
     let is_narrow = |process: &Process| {
         let mut steps = world.scenario.steps.iter().filter(|step| step.at == flood.at);
         steps.any(|it| matches!(it.action, Action::Throttle { slot, .. } if slot == process.slot))
     };
     let running = world.running();
-    is_narrow(process) && 2 * running.iter().filter(|it| is_narrow(it)).count() < running.len()
+    is_narrow(process) && 2 * running.iter().filter(|it| is_narrow(it)).count() <= running.len()
 }
 
 fn check_hand_over(world: &World, number: usize, broadcast: &Broadcast, accepted_at: Duration) {
@@ -156,7 +169,10 @@ fn check_hand_over(world: &World, number: usize, broadcast: &Broadcast, accepted
     let period = accepted_at..=left_at + LEAVE_TIMEOUT;
     let may_have_confirmed = |process: &Rc<Process>| {
         // The sender may not know of an earlier stop, and can't know of a later one.
-        let stays = process.stopped.get().is_none_or(|(at, _)| at > accepted_at && at != left_at);
+        // Without delay, the sender's leave can even arrive before the next slot begins its own.
+        let is_later = world.scenario.settings.delay.is_zero() && process.slot > from.slot;
+        let stopped_at = process.stopped.get().map(|(at, _)| at);
+        let stays = stopped_at.is_none_or(|at| at > accepted_at && (at != left_at || is_later));
         // A member also confirms what it needn't or can't deliver to its application.
         let is_excused = period.contains(&process.started)
             || world.scenario.delays_messages(process.slot, &period)

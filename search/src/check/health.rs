@@ -66,6 +66,7 @@ fn is_faultless(sample: &Sample<'_>, view: &View) -> bool {
     // Each restart can cause a refutation, and so can a second process with the name.
     let namesakes = sample.processes.iter().filter(|it| it.name == view.process.name);
     !victims.contains(view.process.slot)
+        && !scenario.is_stalled(view.process.slot, &(sample.now..=sample.now))
         && namesakes.filter(|it| it.ran_since(*period.start())).count() == 1
         && !sample.have_keys_differed(*period.start())
         && good_members >= 2

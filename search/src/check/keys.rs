@@ -24,8 +24,8 @@ pub(crate) struct Command {
     key: Fingerprint,
     /// The keys of the process when the command began.
     held: Vec<Fingerprint>,
-    /// Whether the command may lock members out: it is forced, gives them up, or its process is not
-    /// established.
+    /// Whether the command may lock members out: it is forced, gives them up, its process is not
+    /// established, or it tells a lone process to refuse a key that it has yet to get.
     may_lock_out: bool,
     began: Duration,
     began_in_whole_cluster: bool,
@@ -41,13 +41,16 @@ impl Command {
         is_forced: bool,
     ) -> Self {
         let held = by.node().and_then(|node| Some(node.keys()?.local())).unwrap_or_default();
+        let held: Vec<_> = held.iter().map(|held| held.fingerprint).collect();
         let is_risky = is_forced || kind == KeyCommand::GiveUp || !by.is_established.get();
+        let is_alone = by.node().is_some_and(|node| node.member_count() == 1);
+        let bans_missed_key = kind == KeyCommand::Remove && is_alone && !held.contains(&key);
         Self {
-            held: held.iter().map(|held| held.fingerprint).collect(),
+            held,
             by: Rc::clone(by),
             kind,
             key,
-            may_lock_out: kind != KeyCommand::Install && is_risky,
+            may_lock_out: kind != KeyCommand::Install && (is_risky || bans_missed_key),
             began: world.now(),
             began_in_whole_cluster: world.checks.history.borrow().is_whole,
             ended: None,

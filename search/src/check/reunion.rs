@@ -1,7 +1,10 @@
 //! The promise about the end of a partition.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use memberlist::Member;
 
@@ -11,22 +14,28 @@ use super::{Promise, report};
 use crate::scenario::Step;
 use crate::world::Process;
 
-/// After this many probe intervals, each side of a partition suspects the whole other side.
+/// After this many probe intervals, each side of a partition usually suspects the whole other side.
 const SUSPECTED_AFTER_PROBES: u32 = 20;
 
-/// The suspicions since the last sample, each with its observer. Sampling the member lists would
-/// miss most of them, because they are refuted within a round trip.
+/// Sampling the member lists would miss most suspicions, because they are refuted within a round
+/// trip.
 #[derive(Default)]
-pub(crate) struct Suspicions(RefCell<Vec<(Rc<Process>, Member)>>);
+pub(crate) struct Suspicions {
+    /// Those since the last sample, each with its observer.
+    unchecked: RefCell<Vec<(Rc<Process>, Member)>>,
+    /// When each observer, by its id, last suspected the member at each address.
+    last_at: RefCell<BTreeMap<(usize, SocketAddr), Duration>>,
+}
 
 impl Suspicions {
-    pub(crate) fn note_suspicion(&self, observer: &Rc<Process>, member: &Member) {
-        self.0.borrow_mut().push((Rc::clone(observer), member.clone()));
+    pub(crate) fn note_suspicion(&self, observer: &Rc<Process>, member: &Member, at: Duration) {
+        self.unchecked.borrow_mut().push((Rc::clone(observer), member.clone()));
+        self.last_at.borrow_mut().insert((observer.id, member.addr()), at);
     }
 }
 
 pub(super) fn check(sample: &Sample<'_>) {
-    let suspicions = sample.world.checks.reunion.0.take();
+    let suspicions = sample.world.checks.reunion.unchecked.take();
     let has_ended = |step: &&Step| step.is_fault() && step.end() <= sample.now;
     let Some(last) = sample.world.scenario.steps.iter().rfind(has_ended) else { return };
     let Some((step, fault)) = only_fault(sample, last.at) else { return };
@@ -36,7 +45,17 @@ pub(super) fn check(sample: &Sample<'_>) {
         return;
     }
 
+    let last_at = sample.world.checks.reunion.last_at.borrow();
     for (observer, member) in suspicions {
+        // On a side of two members, most relays are silent, so Lifeguard delays each suspicion.
+        let has_noticed = |other: &Process| {
+            !fault.affects(observer.slot, other.slot)
+                || last_at.get(&(observer.id, other.addr)).is_some_and(|at| *at >= step.at)
+        };
+        if !sample.views.iter().all(|view| has_noticed(&view.process)) {
+            continue;
+        }
+
         let suspect = sample.views.iter().find(|view| view.process.matches(&member));
         let Some(suspect) = suspect.filter(|view| !view.has_twin) else { continue };
         if !fault.affects(observer.slot, suspect.process.slot) {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{broadcasts, calls};
 use crate::check::{World, daily, state};
-use crate::scenario::SLOW_READ_TIME;
+use crate::scenario::{Action, SLOW_READ_TIME};
 use crate::world::{Node, Plant, Process};
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,6 +21,8 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The size of each value of a large write. One value may have at most 64 KiB.
 const VALUE_BYTES: usize = 60_000;
+/// The largest cluster in which each member's write to the application state stays its own.
+const MAX_LONE_WRITERS: usize = 8;
 
 pub(super) fn start(
     world: &Rc<World>,
@@ -80,7 +82,9 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
         ));
         match event {
             Event::Left(_) => world.checks.members.note_removal(&process, member, world.now()),
-            Event::Suspected(_) => world.checks.reunion.note_suspicion(&process, member),
+            Event::Suspected(_) => {
+                world.checks.reunion.note_suspicion(&process, member, world.now())
+            }
             _ => {}
         }
     }
@@ -154,6 +158,16 @@ async fn write_app_state(world: Rc<World>, process: Rc<Process>) {
     if world.now() < partition.at {
         world.sleep_until(partition.at + partition.lasts / 2).await;
         process.app_state.insert(process.id);
+
+        // A wave can't carry that many different states, so act as if each side had broadcast.
+        let running = world.running();
+        if let Action::Link(cut) = partition.action
+            && running.len() > MAX_LONE_WRITERS
+        {
+            for other in running.iter().filter(|other| !cut.affects(process.slot, other.slot)) {
+                other.app_state.insert(process.id);
+            }
+        }
     }
 }
 
