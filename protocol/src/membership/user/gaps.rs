@@ -7,7 +7,7 @@
 //! If that member lacks them too, or is silent for `stream_timeout`, we fetch an application state,
 //! which stands in for them. If they were sent after our join, we then tell the application.
 
-use std::mem::replace;
+use std::mem::{replace, take};
 use std::time::{Duration, Instant};
 
 use super::heads::is_running;
@@ -99,8 +99,7 @@ impl Membership {
     }
 
     pub(crate) fn fetch_answered(&mut self, response: StreamResponse, now: Instant) {
-        let fetch = std::mem::take(&mut self.user.fetch);
-        let Fetch::Running { gaps, failures } = fetch else { return };
+        let Fetch::Running { gaps, failures } = take(&mut self.user.fetch) else { return };
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);
             if failures + 1 < MAX_FETCH_FAILURES {

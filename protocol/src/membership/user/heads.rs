@@ -315,6 +315,9 @@ impl Membership {
                 // A member that outlasts our leave counts as staying, whatever it does later.
                 let confirmer = sender.name.clone().filter(|_| !self.local.has_left());
                 self.user.confirmer = confirmer.map(|name| (name, SPREAD_TICKS));
+            } else if through == self.user.confirmed && self.members.live() <= 3 {
+                // Once both peers have them, the confirmer has nobody to pass them on to.
+                self.user.confirmer.take_if(|(by, _)| by.as_str() != heads.sender);
             }
             self.user.pace.note_head(heads.sender, head.through);
         }

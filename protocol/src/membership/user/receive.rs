@@ -75,8 +75,7 @@ impl Membership {
         let is_current = !is_logged || log.insert((origin, OTHERS), broadcast, sent_at, now);
 
         let Broadcast { epoch, sequence, payload, .. } = *broadcast;
-        let members = &self.members;
-        let is_member = |name: &NodeId| members.position(name.as_str()).is_some();
+        let is_member = |name: &NodeId| self.members.position(name.as_str()).is_some();
         // Our own broadcasts can be forwarded back to us, and count as duplicates.
         if self.is_self(origin) || !self.user.seen.insert(origin, epoch, sequence, is_member) {
             self.stats.broadcasts_repeated += 1;

@@ -108,6 +108,24 @@ async fn an_outage_does_not_undo_the_confirmation_of_a_broadcast_that_has_spread
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_members_stop_without_an_error_after_the_crash_of_a_third_that_had_everything() {
+    for phase in 0..4 {
+        let mut world = STATELESS.start().await;
+        sleep(2 * phase * STEP).await;
+        for number in 0..3 {
+            world.write(number, SMALL).await;
+        }
+        sleep(12 * SECOND).await;
+        world.cluster.network().vanish(addr(2));
+        sleep(20 * SECOND).await;
+
+        for left in join_all(world.members[..2].iter().map(|it| it.0.leave(10 * SECOND))).await {
+            assert_eq!(left, Ok(()), "phase {phase}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_earlier_scale_down_does_not_look_like_a_cluster_that_stops() {
     let mut world = Setup { size: 7, ..STATELESS }.start().await;
     for (node, _) in &world.members[3..] {
