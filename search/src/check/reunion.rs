@@ -48,11 +48,13 @@ pub(super) fn check(sample: &Sample<'_>) {
     let last_at = sample.world.checks.reunion.last_at.borrow();
     for (observer, member) in suspicions {
         // On a side of two members, most relays are silent, so Lifeguard delays each suspicion.
-        let has_noticed = |other: &Process| {
-            !fault.affects(observer.slot, other.slot)
-                || last_at.get(&(observer.id, other.addr)).is_some_and(|at| *at >= step.at)
+        let processes = sample.views.iter().map(|view| &*view.process);
+        let (other_side, own_side): (Vec<_>, Vec<_>) =
+            processes.partition(|process| fault.affects(observer.slot, process.slot));
+        let was_suspected = |other: &&Process| {
+            last_at.get(&(observer.id, other.addr)).is_some_and(|at| *at >= step.at)
         };
-        if !sample.views.iter().all(|view| has_noticed(&view.process)) {
+        if own_side.len() == 2 && !other_side.iter().all(was_suspected) {
             continue;
         }
 
