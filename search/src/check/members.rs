@@ -64,6 +64,20 @@ pub(super) fn check(sample: &Sample<'_>) {
     }
 }
 
+/// Returns whether the other side of a partition may have declared the member dead, while a round
+/// trip took longer than the verification of such a report.
+fn is_refutation_too_slow(sample: &Sample<'_>, member: &Process, since: Duration) -> bool {
+    let period = since..=sample.now;
+    let cuts_off = |step: &Step| match step.action {
+        Action::Link(fault) if fault.is_cut() => {
+            sample.views.iter().any(|view| fault.affects(member.slot, view.process.slot))
+        }
+        _ => false,
+    };
+    sample.round_trip(since) > sample.limits.protocol.probe_timeout * 2
+        && sample.world.scenario.during(&period).any(cuts_off)
+}
+
 /// A node must not remove a member that it could reach for as long as any suspicion lasts.
 fn check_removal(sample: &Sample<'_>, observer: &Process, member: &Member, at: Duration) {
     let Some(removed) = sample.views.iter().find(|view| view.process.matches(member)) else {
@@ -71,7 +85,8 @@ fn check_removal(sample: &Sample<'_>, observer: &Process, member: &Member, at: D
     };
     let has_twin = removed.has_twin || sample.view_of(observer).is_none_or(|view| view.has_twin);
     let since = at.saturating_sub(sample.limits.longest_suspicion() + sample.round_trip(at));
-    if !has_twin && sample.reach_since(observer, &removed.process, since) >= Reach::Half {
+    let is_reached = sample.reach_since(observer, &removed.process, since) >= Reach::Half;
+    if !has_twin && is_reached && !is_refutation_too_slow(sample, &removed.process, since) {
         let detail = format!("{observer} lists {} as {}", removed.process, member.state);
         report(sample.world, Promise::NoWrongDeath, since, &detail);
     }
