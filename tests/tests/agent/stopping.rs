@@ -116,7 +116,9 @@ fn a_stop_with_a_slow_reader_fits_the_grace_period() {
 #[test]
 #[ignore = "slow"]
 fn broadcasts_that_the_shutdown_skips_count_as_lost_lines() {
-    const BROADCASTS: usize = 1500;
+    const BROADCASTS: usize = 2200;
+    /// More of them than the pipe and the agent's own queue hold.
+    const READ_BEFORE_STOP: usize = 700;
 
     let mut backlog = Backlog::empty();
     let mut witness = Agent::start("witness", &["--join", &backlog.sender.addr]);
@@ -130,6 +132,8 @@ fn broadcasts_that_the_shutdown_skips_count_as_lost_lines() {
     }
     witness.ask("send slow last", "sent");
 
+    // The shutdown doesn't wait for a reader that has been stuck for 5 s, as after a slow setup.
+    assert_eq!((&mut backlog.output).lines().take(READ_BEFORE_STOP).count(), READ_BEFORE_STOP);
     signal(&backlog.child, "TERM");
     backlog.read(Duration::from_millis(10), |_| {});
     let log = backlog.log_of_failure();
