@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use serde_json::json;
 
-use super::{IS_LIVE, WHY, has_event, is, notice_has, open, proxy, row};
+use super::{IS_LIVE, WHY, has_event, is, notice_has, open, open_in, proxy, row, start_browser};
 use crate::observability::devtools::Browser;
 use crate::observability::http::{Answer, get, start, until};
 use crate::serf::start_member;
@@ -110,9 +110,11 @@ fn the_view_follows_an_open_member_to_the_top() {
 #[test]
 #[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
 fn a_restart_is_an_event_and_a_gap_and_a_refusal_shows_its_text() {
+    // A browser can take a minute to start, which the second process would have to outlast.
+    let browser = start_browser();
     let (a, http) = start("a", &[]);
     let (at, upstream, _rejected) = proxy(http);
-    let mut page = open(&at);
+    let mut page = open_in(browser, &at);
     let path = "document.getElementById('packets-sent').getAttribute('d')";
     page.until("a line", &format!("{path}.includes('L')"));
 

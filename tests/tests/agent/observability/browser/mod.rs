@@ -23,9 +23,15 @@ const HAS_NOTICE: &str = "document.getElementById('notice').checkVisibility()";
 const WHY: &str = "document.querySelector('tr.why .words').innerText";
 const IS_LIVE: &str = "document.getElementById('link').innerText === 'live'";
 
+fn start_browser() -> Browser {
+    Browser::start(browser().expect("chromium or chromium-browser must be installed"))
+}
+
 fn open(http: &str) -> Browser {
-    let mut page =
-        Browser::start(browser().expect("chromium or chromium-browser must be installed"));
+    open_in(start_browser(), http)
+}
+
+fn open_in(mut page: Browser, http: &str) -> Browser {
     page.open(&format!("http://{http}/"));
     page.until("a connection", IS_LIVE);
     page
