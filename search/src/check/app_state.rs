@@ -12,7 +12,10 @@ pub(super) fn check(sample: &Sample<'_>) {
     let Some(partition) = sample.world.scenario.first_partition() else { return };
     let is_reunited = partition.end() <= sample.now
         && sample.views.iter().all(|view| view.members.len() == sample.views.len());
-    let Some((_, cut)) = only_fault(sample, partition.at).filter(|_| is_reunited) else { return };
+    if !is_reunited {
+        return;
+    }
+    let Some((_, cut)) = only_fault(sample, partition.at) else { return };
     // If all processes of one side have stopped, nobody notices the cut.
     if !sample.pairs().any(|(one, other)| cut.affects(one.process.slot, other.process.slot)) {
         return;
