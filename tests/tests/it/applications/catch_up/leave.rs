@@ -72,8 +72,11 @@ async fn members_that_are_cut_off_together_do_not_confirm_each_others_broadcasts
 
 #[tokio::test(start_paused = true)]
 async fn a_confirmation_from_a_member_that_is_cut_off_too_lasts_only_until_its_leave() {
-    for (size, is_quic) in [(3, false), (12, false), (3, true)] {
+    let [near, far] = [Duration::from_millis(150), 2 * SECOND];
+    for case in [(3, false, near), (12, false, near), (3, true, near), (3, true, far)] {
+        let (size, is_quic, round_trip) = case;
         let mut world = Setup { size, is_quic, ..STATELESS }.start().await;
+        set_round_trip(&world.cluster, round_trip);
         world.cut_off(|number| number < 2);
         world.write(0, 2600).await;
         sleep(33 * SECOND).await;
@@ -82,23 +85,24 @@ async fn a_confirmation_from_a_member_that_is_cut_off_too_lasts_only_until_its_l
 
         world.members[1].0.leave(10 * SECOND).await.unwrap();
         world.members[1].0.shutdown().await;
-        assert_unconfirmed(world.members[0].0.leave(10 * SECOND).await, (size, is_quic));
+        assert_unconfirmed(world.members[0].0.leave(10 * SECOND).await, case);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_does_not_undo_the_confirmation_of_a_broadcast_that_has_spread() {
-    // In the pair, the outage begins at once, but only the confirmer is missing.
-    for (size, pause, is_leave) in [(3, 30, true), (2, 2, false)] {
+    // Among three, the second peer's confirmation is final. Among five, only time makes it so. In
+    // the pair, the outage begins at once, but only the confirmer is missing.
+    for (size, pause, is_leave) in [(3, 30, true), (5, 60, true), (2, 2, false)] {
         let mut world = Setup { size, ..STATELESS }.start().await;
         // Make sure that the second member confirms first.
-        world.cut_off(|number| number == 2);
+        world.cut_off(|number| number >= 2);
         world.write(0, 2600).await;
         sleep(2 * SECOND).await;
         world.converge().await;
         sleep(pause * SECOND).await;
 
-        world.cut_off(|number| number == size - 1);
+        world.cut_off(|number| number >= 2 || number == size - 1);
         sleep(if is_leave { 20 * SECOND } else { 300 * SECOND }).await;
         if is_leave {
             world.members[1].0.leave(10 * SECOND).await.unwrap();
