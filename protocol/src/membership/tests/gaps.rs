@@ -88,6 +88,18 @@ fn what_a_peer_got_just_after_our_join_is_no_loss_if_its_origin_has_left() {
 }
 
 #[test]
+fn what_a_peer_got_just_after_our_join_is_no_loss_if_its_origin_leaves_while_we_ask() {
+    for (age, is_owed) in [(secs(98), false), (secs(80), true)] {
+        let mut one = node_with_gap(age);
+        let pull = only_request(&mut one);
+        one.receive(1, &[Message::Dead(Dead { incarnation: 2, node: "n1", from: "n1" })]);
+        fail(&mut one, &pull);
+        close_gap(&mut one, age);
+        assert_eq!(is_told(&mut one), is_owed, "{age:?}");
+    }
+}
+
+#[test]
 fn an_origin_that_says_to_wait_is_asked_until_it_responds() {
     let mut one = node_with_gap(secs(10));
     for _ in 0..200 {
@@ -131,6 +143,26 @@ fn a_silent_origin_is_given_up_after_the_stream_timeout() {
     assert_eq!((&fetch.kind, &fetch.to.name), (&StreamRequestKind::FetchUserState, &Some(id(2))));
     answer(&mut one, &fetch, StreamResponse::UserState);
     assert!(is_told(&mut one));
+}
+
+#[test]
+fn another_member_is_asked_if_the_origin_leaves_before_it_responds() {
+    let mut one = node_with_gap(secs(50));
+    let pull = only_request(&mut one);
+    one.receive(1, &[Message::Dead(Dead { incarnation: 2, node: "n1", from: "n1" })]);
+    fail(&mut one, &pull);
+
+    let pull = only_request(&mut one);
+    assert!(matches!(pull.kind, StreamRequestKind::CatchUp { .. }) && pull.to.name == Some(id(2)));
+    answer_with_gap(&mut one, &pull, secs(50));
+
+    let pull = only_request(&mut one);
+    assert!([3, 4, 5, 6].map(|number| Some(id(number))).contains(&pull.to.name));
+    let entry = |sequence| PulledEntry { sequence, kind: UNIQUE, age: secs(50), payload: b"x" };
+    let body = response(None, (1..=3).map(entry).collect());
+    answer(&mut one, &pull, StreamResponse::CatchUp(body.into()));
+    assert!(!is_told(&mut one));
+    assert_eq!(one.machine.stats().broadcasts_pulled, 3);
 }
 
 #[test]

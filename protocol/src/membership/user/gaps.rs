@@ -5,7 +5,8 @@
 //! its state had. Otherwise it's any member, whose log may reach further.
 //!
 //! If that member lacks them too, or is silent for `stream_timeout`, we fetch an application state,
-//! which stands in for them. If they were sent after our join, we then tell the application.
+//! which stands in for them. If they were sent after our join, we then tell the application. If it
+//! leaves or dies instead, we start over, because other members may still have them.
 
 use std::mem::{replace, take};
 use std::time::{Duration, Instant};
@@ -29,23 +30,17 @@ const MAX_FETCH_FAILURES: u32 = 3;
 /// The gaps that `peer`'s application state can close.
 #[derive(Debug)]
 pub(super) struct Gaps {
-    peer: Peer,
+    pub(super) peer: Peer,
     pub(super) ends: Vec<Head>,
     /// Whether any has a broadcast from after our join.
     is_owed: bool,
 }
 
 /// The fetch of an application state. Only one runs at a time.
-#[derive(Debug)]
-pub(super) enum Fetch {
-    Idle { failures: u32 },
-    Running { gaps: Gaps, failures: u32 },
-}
-
-impl Default for Fetch {
-    fn default() -> Self {
-        Self::Idle { failures: 0 }
-    }
+#[derive(Debug, Default)]
+pub(super) struct Fetch {
+    pub(super) running: Option<Gaps>,
+    failures: u32,
 }
 
 impl Membership {
@@ -88,10 +83,10 @@ impl Membership {
     /// Does nothing while another fetch runs, because further pulls bring up these gaps again.
     pub(super) fn fetch_state(&mut self, mut gaps: Gaps, now: Instant) {
         gaps.ends.retain(|end| self.user.lacks(end));
-        if let (Fetch::Idle { failures }, false) = (&self.user.fetch, gaps.ends.is_empty()) {
+        if !self.user.is_fetching() && !gaps.ends.is_empty() {
             let (peer, ends) = (gaps.peer.clone(), &gaps.ends);
             debug!(self, peer = %Shown(&peer), gaps = ?self.user.behind(ends), "fetching state");
-            self.user.fetch = Fetch::Running { gaps, failures: *failures };
+            self.user.fetch.running = Some(gaps);
             self.user.pulls.stalls_at = Some(now + self.config.probe_timeout);
             self.stats.broadcast_state_fetches += 1;
             self.start_exchange(peer, StreamRequestKind::FetchUserState, Purpose::Cover);
@@ -99,11 +94,11 @@ impl Membership {
     }
 
     pub(crate) fn fetch_answered(&mut self, response: StreamResponse, now: Instant) {
-        let Fetch::Running { gaps, failures } = take(&mut self.user.fetch) else { return };
+        let Fetch { running: Some(gaps), failures } = take(&mut self.user.fetch) else { return };
         if let StreamResponse::Failed(error) = response {
             self.user_state_failed(error);
             if failures + 1 < MAX_FETCH_FAILURES {
-                self.user.fetch = Fetch::Idle { failures: failures + 1 };
+                self.user.fetch.failures = failures + 1;
                 return self.continue_catch_up(now);
             }
         }

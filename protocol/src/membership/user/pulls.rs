@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use super::UserBroadcasts;
-use super::gaps::{Fetch, Gaps};
+use super::gaps::Gaps;
 use super::heads::is_running;
 use super::log::{Gap, MAX_AGE, Run, ago, run_key};
 use super::queue::MAX_BROADCAST_BYTES;
@@ -81,7 +81,7 @@ impl Pulls {
 
 impl UserBroadcasts {
     pub(super) fn is_fetching(&self) -> bool {
-        matches!(self.fetch, Fetch::Running { .. })
+        self.fetch.running.is_some()
     }
 
     /// Returns until when the backoff, or an exchange that hasn't stalled, delays the next pull.
@@ -236,7 +236,11 @@ impl Membership {
             self.show_heads(name, now);
         }
         let is_live = self.is_live(&want.peer);
-        let is_silent = has_failed && (!is_live || want.since + self.config.stream_timeout <= now);
+        // A member that is gone has told us nothing about the gaps, so start over to pick another.
+        if let Some(gaps) = want.gaps.take_if(|_| has_failed && !is_live) {
+            self.want_broadcasts(gaps.peer, gaps.ends, false);
+        }
+        let is_silent = has_failed && want.since + self.config.stream_timeout <= now;
         if let Some(mut gaps) = want.gaps.take_if(|_| pulled.is_some() || is_silent) {
             // The response has dealt with the runs that it lists.
             let listed = || pulled.iter().flatten().map(|part| run_key(part.origin, part.epoch));
