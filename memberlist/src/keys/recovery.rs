@@ -80,7 +80,7 @@ async fn handle_mismatch(client: KeyClient<'_>, mismatch: Mismatch) {
     if !keys.roster.may_be_native(&peer).await {
         return;
     }
-    if compare(client, &peer, candidates).await {
+    if compare(client, &peer, candidates, false).await {
         keys.roster.commands.check_seeds(vec![peer]).await;
     }
 }
@@ -88,7 +88,7 @@ async fn handle_mismatch(client: KeyClient<'_>, mismatch: Mismatch) {
 /// Compares keys with a peer that rejected our primary key. Returns whether a retry may succeed.
 pub(crate) fn prepare_retry<'a>(client: KeyClient<'a>, peer: &'a Peer) -> BoxFuture<'a, bool> {
     let other_keys = client.keys.keyring.list().split_off(1);
-    compare(client, peer, other_keys)
+    compare(client, peer, other_keys, true)
 }
 
 /// Requests the peer's status under each candidate key, and reconciles our keyrings. Returns
@@ -97,6 +97,7 @@ fn compare<'a>(
     client: KeyClient<'a>,
     peer: &'a Peer,
     mut candidates: Vec<KeyInfo>,
+    was_rejected: bool,
 ) -> BoxFuture<'a, bool> {
     Box::pin(async move {
         let keys = client.keys;
@@ -105,12 +106,11 @@ fn compare<'a>(
         // primary, then the join keys. Its first response lists the rest.
         let join_keys = keys.state().join_keys().to_vec();
         candidates.sort_by_key(|held| (!held.primary, !join_keys.contains(&held.fingerprint)));
-        let mut peers_keys: Option<Vec<KeyId>> = None;
+        let mut peers_keys: Vec<KeyId> = Vec::new();
 
         for held in candidates {
             let key = held.fingerprint;
-            let is_unlisted =
-                peers_keys.as_ref().is_some_and(|listed| !listed.contains(&key.to_bytes()));
+            let is_unlisted = !peers_keys.is_empty() && !peers_keys.contains(&key.to_bytes());
             let peer_lacks_key = is_unlisted && !join_keys.contains(&key);
             // Merging the peer's history may also have removed this key.
             if peer_lacks_key || !keys.keyring.contains(&key) {
@@ -122,8 +122,8 @@ fn compare<'a>(
             // The peer's name, if it has this key but may lack our primary key.
             let lacking = match answer {
                 Ok(status) => {
-                    peers_keys = Some(status.keys.iter().map(|key| key.id).collect());
-                    let is_lacking = status.keys.iter().all(|key| key.id != primary);
+                    peers_keys = status.keys.iter().map(|key| key.id).collect();
+                    let is_lacking = !peers_keys.contains(&primary);
                     let is_peers_primary = status
                         .keys
                         .iter()
@@ -155,7 +155,9 @@ fn compare<'a>(
                 }
             }
         }
-        keys.state().traffic_keys() != former_keys
+        // Another member may have sent the peer our primary key since it rejected us.
+        let has_primary = peers_keys.contains(&keys.keyring.primary().to_bytes());
+        (was_rejected && has_primary) || keys.state().traffic_keys() != former_keys
     })
 }
 

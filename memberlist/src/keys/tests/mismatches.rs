@@ -44,12 +44,27 @@ async fn a_mismatch_that_recurs_much_later_gets_new_time_for_its_recovery() {
     }
 }
 
+/// Lets the seed respond to one request under key 1, and returns whether the member would retry.
+async fn compare_keys(member: &Side, seed: &Side) -> bool {
+    let network = MemoryNetwork::new(1);
+    let [far, near] = [1, 2].map(|host| network.bind(addr(host)).unwrap());
+    let serving = async {
+        let (stream, _) = far.accept_stream().await.unwrap();
+        let mut channel = Channel::accepted(Box::new(stream), seed.context.clone());
+        let Ok(StreamItem::Request { body, .. }) = channel.receive_fresh().await else {
+            panic!("expected a request");
+        };
+        status::serve(&mut channel, &seed.keys, name(1), &peer("member"), &body).await.unwrap();
+    };
+    let client = KeyClient { transport: &near, context: &member.context, keys: &member.keys };
+    let to = peer("seed");
+    tokio::join!(serving, prepare_retry(client, &to)).1
+}
+
 /// A seed that has missed a rotation may offer its replaced key, which then looks like a newer one.
 #[tokio::test(start_paused = true)]
 async fn a_recovery_does_not_return_to_a_key_in_its_grace_period() {
     for (is_replaced, primary) in [(false, 1), (true, 2)] {
-        let network = MemoryNetwork::new(1);
-        let [far, near] = [1, 2].map(|host| network.bind(addr(host)).unwrap());
         let seed = side("seed", &[1]);
         let member = side("member", &[2]);
         member.keys.apply(&KeyRequest::Install(key(1)), Network).await.unwrap();
@@ -57,17 +72,17 @@ async fn a_recovery_does_not_return_to_a_key_in_its_grace_period() {
             member.keys.state().begin_grace(name(1), Duration::from_secs(3600));
         }
 
-        let serving = async {
-            let (stream, _) = far.accept_stream().await.unwrap();
-            let mut channel = Channel::accepted(Box::new(stream), seed.context.clone());
-            let Ok(StreamItem::Request { body, .. }) = channel.receive_fresh().await else {
-                panic!("expected a request");
-            };
-            status::serve(&mut channel, &seed.keys, name(1), &peer("member"), &body).await.unwrap();
-        };
-        let client = KeyClient { transport: &near, context: &member.context, keys: &member.keys };
-        let to = peer("seed");
-        tokio::join!(serving, prepare_retry(client, &to));
+        compare_keys(&member, &seed).await;
         assert_eq!(member.keys.keyring.primary(), name(primary), "replaced: {is_replaced}");
+    }
+}
+
+/// When a cluster starts, another joiner may bring the seed up to date just after our rejection.
+#[tokio::test(start_paused = true)]
+async fn a_rejected_join_is_retried_if_the_seed_has_received_the_primary_key_meanwhile() {
+    for (seeds_keys, may_retry) in [(&[2, 1][..], true), (&[1], false)] {
+        let seed = side("seed", seeds_keys);
+        let member = side("member", &[2, 1]);
+        assert_eq!(compare_keys(&member, &seed).await, may_retry);
     }
 }
