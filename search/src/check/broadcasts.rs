@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::limits::MINUTE;
 use super::sample::Sample;
 use super::{Promise, World, report};
-use crate::scenario::{Action, Ending, LEAVE_TIMEOUT, Period, Slots, Step};
+use crate::scenario::{Action, Ending, LEAVE_TIMEOUT, Period, Slots, Step, TransportKind};
 use crate::world::Process;
 
 /// The time in which a broadcast must arrive. It covers a late copy, and the queues after the
@@ -116,7 +116,12 @@ pub(super) fn check_losses(world: &World) {
             let detail = format!("broadcast {number} of {from} has never reached {missed}");
             let keeps_up = scenario.flood_before(accepted_at).is_some_and(|flood| {
                 let period = flood.at..=world.now();
-                !scenario.delays_messages(missed.slot, &period) && !is_excused(world, missed, flood)
+                // Packets on streams wait behind the sender's whole backlog, so it appears dead.
+                let is_sender_cut_off = scenario.settings.transport == TransportKind::Pool
+                    && is_slower(world, from, flood);
+                !scenario.delays_messages(missed.slot, &period)
+                    && !is_excused(world, missed, flood)
+                    && !is_sender_cut_off
             });
             if keeps_up {
                 report(world, Promise::FloodArrives, accepted_at, &detail);
