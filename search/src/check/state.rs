@@ -74,7 +74,8 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
     }
     let bytes =
         sample.views.iter().map(|view| view.node.member_state(view.node.name()).size()).sum();
-    let limit = sample.limits.map(bytes, round_trip);
+    let windows = sample.smallest_windows(bytes, &(since..=sample.now));
+    let limit = sample.limits.map(bytes, round_trip) + round_trip * windows;
     if age > limit && can_travel(sample, reader, owner, sample.now - limit) {
         breach(Promise::MemberStatesAgree);
     }
