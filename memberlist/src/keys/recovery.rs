@@ -92,7 +92,8 @@ pub(crate) fn prepare_retry<'a>(client: KeyClient<'a>, peer: &'a Peer) -> BoxFut
 }
 
 /// Requests the peer's status under each candidate key, and reconciles our keyrings. Returns
-/// whether a failed join is now worth retrying.
+/// whether a failed join is now worth retrying. With `was_rejected`, that includes a peer that
+/// already has our primary key.
 fn compare<'a>(
     client: KeyClient<'a>,
     peer: &'a Peer,

@@ -4,9 +4,9 @@
 //! own broadcasts longest. For those from before our join it's the seed, which alone can tell what
 //! its state had. Otherwise it's any member, whose log may reach further.
 //!
-//! If that member lacks them too, or is silent for `stream_timeout`, we fetch an application state,
-//! which stands in for them. If they were sent after our join, we then tell the application. If it
-//! leaves or dies instead, we start over, because other members may still have them.
+//! If that member leaves or dies before it responds, we start over, because others may still have
+//! them. If it lacks them too, or is silent for `stream_timeout`, we fetch an application state
+//! instead. If they were sent after our join, we then tell the application.
 
 use std::mem::{replace, take};
 use std::time::{Duration, Instant};
