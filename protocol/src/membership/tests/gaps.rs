@@ -148,6 +148,9 @@ fn a_silent_origin_is_given_up_after_the_stream_timeout() {
 #[test]
 fn another_member_is_asked_if_the_origin_leaves_before_it_responds() {
     let mut one = node_with_gap(secs(50));
+    // A second failure in a row would normally delay the next pull.
+    let pull = only_request(&mut one);
+    fail(&mut one, &pull);
     let pull = only_request(&mut one);
     one.receive(1, &[Message::Dead(Dead { incarnation: 2, node: "n1", from: "n1" })]);
     fail(&mut one, &pull);

@@ -237,8 +237,10 @@ impl Membership {
         }
         let is_live = self.is_live(&want.peer);
         // A member that is gone has told us nothing about the gaps, so start over to pick another.
+        // Dropping its heads ends the backoff that its failures have caused.
         if let Some(gaps) = want.gaps.take_if(|_| has_failed && !is_live) {
             self.want_broadcasts(gaps.peer, gaps.ends, false);
+            want.heads.clear();
         }
         let is_silent = has_failed && want.since + self.config.stream_timeout <= now;
         if let Some(mut gaps) = want.gaps.take_if(|_| pulled.is_some() || is_silent) {
