@@ -280,8 +280,13 @@ fn must_reach_all(sample: &Sample<'_>, accepted_at: Duration) -> bool {
     let slots: Slots = sample.views.iter().map(|view| view.process.slot).collect();
     let longest_cut = sample.limits.protocol.gossip_interval * SURVIVED_INTERVALS;
     let lists_only_running = sample.views.iter().all(|it| it.members.len() == sample.views.len());
+    // With loss and jitter, QUIC's window carries less than a flood, just as a narrow link does.
+    let is_congested = scenario.settings.uses_quic()
+        && scenario.settings.loss > 0.0
+        && scenario.flood_before(accepted_at).is_some();
 
     scenario.settings.is_native()
+        && !is_congested
         && scenario.cut_time(slots, &period).is_some_and(|time| time <= longest_cut)
         && lists_only_running
         && sample.world.changes(&period) == 0
