@@ -97,6 +97,7 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
         chaos: Chaos::new(scenario),
         writers,
         writes_until: Time::ZERO,
+        usual_removal: Duration::ZERO,
         world,
     };
     run.start_cluster();
@@ -105,7 +106,7 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
     let calm = run.calm();
     let removal = run.crash_in_the_calm();
     run.restart_in_the_calm();
-    if let Err(what) = regression::check(scenario, calm.0, removal.0) {
+    if let Err(what) = regression::check(scenario, calm.0, run.usual_removal) {
         let at = run.world.now();
         run.world.watch.report(Violation { check: "regression", at, what });
     }
@@ -125,6 +126,9 @@ struct Run<'a> {
     chaos: Chaos<'a>,
     writers: Option<Writers>,
     writes_until: Time,
+    /// The time until 95% of the members had removed the crashed one. In a large cluster, gossip
+    /// occasionally misses a member.
+    usual_removal: Duration,
     world: World<Checkers>,
 }
 
@@ -134,12 +138,12 @@ impl Run<'_> {
         self.world.watch.violation().is_some() || self.stop.is_requested()
     }
 
-    /// Returns whether any member lists this process as alive or suspect.
-    fn is_listed(&self, id: ProcessId) -> bool {
+    /// Returns how many members list this process as alive or suspect.
+    fn count_listing(&self, id: ProcessId) -> usize {
         let name = self.world.process(id).name.as_str();
         let members = self.world.processes().iter().filter(|process| process.is_member());
-        let mut views = members.filter_map(|process| process.machine()?.member(name));
-        views.any(|seen| seen.state.is_live())
+        let views = members.filter_map(|process| process.machine()?.member(name));
+        views.filter(|seen| seen.state.is_live()).count()
     }
 
     /// Starts all processes within a second, and lets each join another one.
@@ -231,9 +235,7 @@ impl Run<'_> {
         self.world.watch.set_calm(calm);
         self.world.note("all views agree");
         self.wait_for_copies();
-        self.broadcast_in_the_calm();
-        self.advance_to(self.world.now() + QUIET);
-        self.check_agreement();
+        self.stay_quiet();
         (took, bound)
     }
 
@@ -287,7 +289,11 @@ impl Run<'_> {
         let since = self.world.now();
         self.world.crash(victim);
         // The removal check ends this loop if it takes too long.
-        while !self.is_over() && self.is_listed(victim) {
+        while !self.is_over() && self.count_listing(victim) > members / 20 {
+            self.advance_to(self.world.now() + SECOND);
+        }
+        self.usual_removal = self.world.now() - since;
+        while !self.is_over() && self.count_listing(victim) > 0 {
             self.advance_to(self.world.now() + SECOND);
         }
         let took = self.world.now() - since;
@@ -298,9 +304,7 @@ impl Run<'_> {
             self.advance_to(self.world.now() + SECOND);
         }
         self.wait_for_copies();
-        self.broadcast_in_the_calm();
-        self.advance_to(self.world.now() + QUIET);
-        self.check_agreement();
+        self.stay_quiet();
         (took, bound)
     }
 
@@ -335,6 +339,26 @@ impl Run<'_> {
             }
             self.advance_to(self.world.now() + SECOND);
         }
+    }
+
+    /// Sends broadcasts, and checks that the views still agree after a quiet time.
+    fn stay_quiet(&mut self) {
+        self.broadcast_in_the_calm();
+        // If a mark changes, its announcement needs time to spread. Any other change is a violation
+        // of the `quiet` check.
+        let mut incarnations = None;
+        while !self.is_over() && incarnations != Some(self.own_incarnations()) {
+            incarnations = Some(self.own_incarnations());
+            self.advance_to(self.world.now() + QUIET);
+            if disagreement(&self.world).is_none() {
+                return;
+            }
+        }
+        self.check_agreement();
+    }
+
+    fn own_incarnations(&self) -> Vec<u32> {
+        self.world.watch.actual().subjects().map(|(_, subject)| subject.incarnation).collect()
     }
 
     fn check_agreement(&mut self) {

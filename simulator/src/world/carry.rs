@@ -118,11 +118,13 @@ impl<W: Watch> World<W> {
                 exchange::write_request(machine, &to, dialect, &kind, user_state)
             }
         };
-        let user_state = asked.map(|request| Asking {
-            request: Some(request),
-            peer: (id, 0),
-            before: Before { asking: process.application.updates().clone(), ..Before::default() },
-        });
+        let mut before = Before::default();
+        // A fetch only transfers the peer's state.
+        if kind != StreamRequestKind::FetchUserState {
+            before.asking = process.application.updates().clone();
+        }
+        let user_state =
+            asked.map(|request| Asking { request: Some(request), peer: (id, 0), before });
         let pulled: Option<fn(_) -> _> = match kind {
             StreamRequestKind::MemberState { .. } => Some(StreamResponse::MemberState),
             StreamRequestKind::CatchUp { .. } => Some(StreamResponse::CatchUp),

@@ -1,4 +1,4 @@
-//! Only the node itself raises its incarnation or sends its leave message.
+//! Only the node itself raises its incarnation or begins its leave.
 
 use memberlist_protocol::{Event, NodeState};
 
@@ -29,9 +29,10 @@ impl Check for Authorship {
                 process.id, member.incarnation, subject.highest_incarnation
             ));
         }
-        if member.state == NodeState::Left
-            && !subject.leave_incarnations.contains(&member.incarnation)
-        {
+        // A leaving node infers another's leave from its heads, at the incarnation that it lists.
+        let may_be_inferred = subject.left && member.incarnation < subject.incarnation;
+        let is_genuine = subject.leave_incarnations.contains(&member.incarnation);
+        if member.state == NodeState::Left && !is_genuine && !may_be_inferred {
             return Err(format!(
                 "n{} has a leave message of n{about} at incarnation {}, but it left at {:?}",
                 process.id, member.incarnation, subject.leave_incarnations

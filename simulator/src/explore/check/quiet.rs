@@ -22,7 +22,12 @@ impl Quiet {
     /// found its side of a partition, which can be after the reunion. It clears the mark five
     /// minutes after its last fault.
     fn changes_mark(&mut self, process: &Process, event: &Event) -> bool {
-        let Event::Renewed(member) = event else { return false };
+        let member = match event {
+            Event::Renewed(member) => member,
+            // The announcement may also bring a zone that the record had lost.
+            Event::Updated(member) if member.zone().is_some() => member,
+            _ => return false,
+        };
         let announcement = (member.id().clone(), member.incarnation);
         if *member.id() == process.name {
             let has_changed = if member.is_steady() {
@@ -68,6 +73,11 @@ impl Check for Quiet {
         };
         // The view of a process that has left does not count.
         if !context.actual.subject(process.id).is_member() {
+            return Ok(());
+        }
+        // A lone node announces the metadata that it held back once its health has recovered.
+        let is_alone = process.machine().is_some_and(|machine| machine.live_members() == 1);
+        if is_alone && matches!(event, Event::Renewed(_)) {
             return Ok(());
         }
         let about = match event {
