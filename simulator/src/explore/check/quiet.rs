@@ -22,12 +22,8 @@ impl Quiet {
     /// found its side of a partition, which can be after the reunion. It clears the mark five
     /// minutes after its last fault.
     fn changes_mark(&mut self, process: &Process, event: &Event) -> bool {
-        let member = match event {
-            Event::Renewed(member) => member,
-            // The announcement may also bring a zone that the record had lost.
-            Event::Updated(member) if member.zone().is_some() => member,
-            _ => return false,
-        };
+        // A relay in Go's format strips the zone, which is an update, as is getting it back.
+        let (Event::Renewed(member) | Event::Updated(member)) = event else { return false };
         let announcement = (member.id().clone(), member.incarnation);
         if *member.id() == process.name {
             let has_changed = if member.is_steady() {
