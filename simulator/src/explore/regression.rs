@@ -22,8 +22,8 @@ pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     (keeps_addresses && config.max_tombstones >= *nodes).then_some(bound)
 }
 
-/// Returns the longest usual time from a crash in a calm cluster until 95% of the members have
-/// removed the crashed one.
+/// Returns the longest usual time from a crash in a calm cluster until no member lists the crashed
+/// one.
 pub(super) fn removal(scenario: &Scenario) -> Duration {
     let Scenario { config, nodes, .. } = scenario;
     bounds::shortest_suspicion(config, *nodes) + config.probe_interval * 10

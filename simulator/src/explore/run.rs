@@ -97,7 +97,6 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
         chaos: Chaos::new(scenario),
         writers,
         writes_until: Time::ZERO,
-        usual_removal: Duration::ZERO,
         world,
     };
     run.start_cluster();
@@ -106,7 +105,7 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
     let calm = run.calm();
     let removal = run.crash_in_the_calm();
     run.restart_in_the_calm();
-    if let Err(what) = regression::check(scenario, calm.0, run.usual_removal) {
+    if let Err(what) = regression::check(scenario, calm.0, removal.0) {
         let at = run.world.now();
         run.world.watch.report(Violation { check: "regression", at, what });
     }
@@ -126,9 +125,6 @@ struct Run<'a> {
     chaos: Chaos<'a>,
     writers: Option<Writers>,
     writes_until: Time,
-    /// The time until 95% of the members had removed the crashed one. In a large cluster, gossip
-    /// occasionally misses a member.
-    usual_removal: Duration,
     world: World<Checkers>,
 }
 
@@ -138,12 +134,12 @@ impl Run<'_> {
         self.world.watch.violation().is_some() || self.stop.is_requested()
     }
 
-    /// Returns how many members list this process as alive or suspect.
-    fn count_listing(&self, id: ProcessId) -> usize {
+    /// Returns whether any member lists this process as alive or suspect.
+    fn is_listed(&self, id: ProcessId) -> bool {
         let name = self.world.process(id).name.as_str();
         let members = self.world.processes().iter().filter(|process| process.is_member());
-        let views = members.filter_map(|process| process.machine()?.member(name));
-        views.filter(|seen| seen.state.is_live()).count()
+        let mut views = members.filter_map(|process| process.machine()?.member(name));
+        views.any(|seen| seen.state.is_live())
     }
 
     /// Starts all processes within a second, and lets each join another one.
@@ -289,11 +285,7 @@ impl Run<'_> {
         let since = self.world.now();
         self.world.crash(victim);
         // The removal check ends this loop if it takes too long.
-        while !self.is_over() && self.count_listing(victim) > members / 20 {
-            self.advance_to(self.world.now() + SECOND);
-        }
-        self.usual_removal = self.world.now() - since;
-        while !self.is_over() && self.count_listing(victim) > 0 {
+        while !self.is_over() && self.is_listed(victim) {
             self.advance_to(self.world.now() + SECOND);
         }
         let took = self.world.now() - since;

@@ -559,6 +559,25 @@ fn plain_swim_works_without_lifeguard() {
 }
 
 #[test]
+fn a_pause_is_not_mistaken_for_a_round_trip() {
+    // The timers fire first if another task has to forward the ack, as with TCP and QUIC.
+    for timers_fire_first in [false, true] {
+        let mut one = SingleNode::with_members(quiet(), 1);
+        let ping = one.next_ping();
+        one.now += secs(15);
+        if timers_fire_first {
+            one.machine.handle_timeout(one.now);
+        }
+        one.receive(1, &[ack(ping.sequence())]);
+
+        assert_eq!(one.machine.stats().probes_acked_direct, 1);
+        // Verification waits for one round trip, so it would delay this member's death by 15 s.
+        assert_eq!(one.machine.round_trips().collect::<Vec<_>>(), []);
+        assert_eq!(one.events(), []);
+    }
+}
+
+#[test]
 fn a_process_that_was_paused_becomes_degraded() {
     let mut net = Net::cluster(6, quiet(), 9);
     net.run(secs(5));
