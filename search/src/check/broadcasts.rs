@@ -118,7 +118,8 @@ pub(super) fn check_losses(world: &World) {
                 let period = flood.at..=world.now();
                 // Packets on streams wait behind the sender's whole backlog, so it appears dead.
                 let is_sender_cut_off = scenario.settings.transport == TransportKind::Pool
-                    && is_slower(world, from, flood);
+                    && is_slower(world, from, flood)
+                    && world.checks.members.count_since((missed, from), flood.at) > 0;
                 !scenario.delays_messages(missed.slot, &period)
                     && !is_excused(world, missed, flood)
                     && !is_sender_cut_off
@@ -280,9 +281,10 @@ fn must_reach_all(sample: &Sample<'_>, accepted_at: Duration) -> bool {
     let slots: Slots = sample.views.iter().map(|view| view.process.slot).collect();
     let longest_cut = sample.limits.protocol.gossip_interval * SURVIVED_INTERVALS;
     let lists_only_running = sample.views.iter().all(|it| it.members.len() == sample.views.len());
-    // With loss and jitter, QUIC's window carries less than a flood, just as a narrow link does.
+    // On a lossy WAN, QUIC's window carries less than a flood, just as a narrow link does.
     let is_congested = scenario.settings.uses_quic()
         && scenario.settings.loss > 0.0
+        && scenario.settings.delay >= Duration::from_millis(10)
         && scenario.flood_before(accepted_at).is_some();
 
     scenario.settings.is_native()

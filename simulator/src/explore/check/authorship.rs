@@ -1,12 +1,19 @@
 //! Only the node itself raises its incarnation or begins its leave.
 
-use memberlist_protocol::{Event, NodeState};
+use std::collections::BTreeSet;
+
+use memberlist_protocol::{Event, Membership, NodeState};
 
 use super::{Check, CheckContext, Verdict};
 use crate::explore::actual_state::member_of;
+use crate::network::ProcessId;
 use crate::process::Process;
 
-pub(crate) struct Authorship;
+#[derive(Default)]
+pub(crate) struct Authorship {
+    /// The leaves that leaving nodes have inferred, by member and incarnation.
+    inferred: BTreeSet<(ProcessId, u32)>,
+}
 
 impl Check for Authorship {
     fn name(&self) -> &'static str {
@@ -29,10 +36,18 @@ impl Check for Authorship {
                 process.id, member.incarnation, subject.highest_incarnation
             ));
         }
+        if member.state != NodeState::Left {
+            return Ok(());
+        }
+
         // A leaving node infers another's leave from its heads, at the incarnation that it lists.
-        let may_be_inferred = subject.left && member.incarnation < subject.incarnation;
+        let leave = (about, member.incarnation);
+        let have_both_left = subject.left && process.machine().is_some_and(Membership::has_left);
+        if have_both_left && member.incarnation < subject.incarnation {
+            self.inferred.insert(leave);
+        }
         let is_genuine = subject.leave_incarnations.contains(&member.incarnation);
-        if member.state == NodeState::Left && !is_genuine && !may_be_inferred {
+        if !is_genuine && !self.inferred.contains(&leave) {
             return Err(format!(
                 "n{} has a leave message of n{about} at incarnation {}, but it left at {:?}",
                 process.id, member.incarnation, subject.leave_incarnations

@@ -167,7 +167,7 @@ impl Default for Checkers {
                 Box::new(sequence::Sequence),
                 Box::new(stays_left::StaysLeft),
                 Box::new(incarnation::Incarnation),
-                Box::new(authorship::Authorship),
+                Box::new(authorship::Authorship::default()),
                 Box::new(limits::Limits),
                 Box::new(budget::Budget),
                 Box::new(crash_evidence::CrashEvidence),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use memberlist_protocol::{Event, NodeId};
+use memberlist_protocol::{Event, NodeId, WireFormat};
 
 use super::{Check, CheckContext, Verdict};
 use crate::explore::actual_state::member_of;
@@ -15,6 +15,8 @@ pub(crate) struct Quiet {
     marked: BTreeSet<NodeId>,
     /// The announcements in which members have set or cleared that mark, by name and incarnation.
     mark_changes: BTreeSet<(NodeId, u32)>,
+    /// The members that may not have announced their last metadata update yet.
+    updated: BTreeSet<NodeId>,
 }
 
 impl Quiet {
@@ -22,8 +24,12 @@ impl Quiet {
     /// found its side of a partition, which can be after the reunion. It clears the mark five
     /// minutes after its last fault.
     fn changes_mark(&mut self, process: &Process, event: &Event) -> bool {
-        // A relay in Go's format strips the zone, which is an update, as is getting it back.
-        let (Event::Renewed(member) | Event::Updated(member)) = event else { return false };
+        let member = match event {
+            Event::Renewed(member) => member,
+            // A relay in Go's format strips the zone, which is an update, as is getting it back.
+            Event::Updated(member) if process.config().wire_format == WireFormat::Mixed => member,
+            _ => return false,
+        };
         let announcement = (member.id().clone(), member.incarnation);
         if *member.id() == process.name {
             let has_changed = if member.is_steady() {
@@ -36,6 +42,20 @@ impl Quiet {
             }
         }
         self.mark_changes.contains(&announcement)
+    }
+
+    /// Returns whether the event is a node's first renewal since its own metadata update.
+    fn follows_update(&mut self, process: &Process, event: &Event) -> bool {
+        match event {
+            Event::Updated(member) if *member.id() == process.name => {
+                self.updated.insert(process.name.clone());
+                false
+            }
+            Event::Renewed(member) if *member.id() == process.name => {
+                self.updated.remove(&process.name)
+            }
+            _ => false,
+        }
     }
 }
 
@@ -64,6 +84,7 @@ impl Check for Quiet {
         if self.changes_mark(process, event) {
             return Ok(());
         }
+        let follows_update = self.follows_update(process, event);
         let Some(calm) = context.calm.filter(|calm| calm.is_settled(context.at)) else {
             return Ok(());
         };
@@ -73,7 +94,7 @@ impl Check for Quiet {
         }
         // A lone node announces the metadata that it held back once its health has recovered.
         let is_alone = process.machine().is_some_and(|machine| machine.live_members() == 1);
-        if is_alone && matches!(event, Event::Renewed(_)) {
+        if is_alone && follows_update {
             return Ok(());
         }
         let about = match event {
