@@ -32,6 +32,18 @@ fn probes_get_more_time_on_an_overloaded_host() {
     assert!(longest > longer && longest <= timeout + secs(2), "{longest:?}");
 }
 
+#[test]
+fn an_overloaded_host_measures_a_round_trip_that_needs_the_extra_time() {
+    let mut one = SingleNode::with_members(quiet(), 1);
+    let ping = one.next_ping();
+    for _ in 0..12 {
+        overload(&mut one, ms(60));
+        one.advance(ms(100));
+    }
+    one.receive(1, &[ack(ping.sequence())]);
+    assert_eq!(one.machine.round_trips().collect::<Vec<_>>(), [(id(1), ms(1200))]);
+}
+
 /// The answer arrives while the process is stalled, or soon after.
 #[test]
 fn a_probe_that_was_interrupted_by_a_stall_can_still_be_answered() {
