@@ -174,8 +174,8 @@ fn in_memory(network: &MemoryNetwork, number: usize) -> impl Transport + use<> {
 }
 
 #[test]
-#[ignore = "slow"]
-fn every_setting_at_its_extremes_works_or_is_an_error() {
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn long_sweep_of_each_settings_extremes_works_or_is_an_error() {
     assert_no_panic(extreme_configs(), in_memory);
 }
 

@@ -194,8 +194,8 @@ async fn small_clusters_converge_within_seconds_after_a_cut_or_a_merge() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn large_clusters_converge_within_seconds_after_a_cut_or_a_merge() {
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+async fn long_runs_of_large_clusters_converge_within_seconds_after_a_cut_or_a_merge() {
     assert_repairs(Setup { size: 100, ..NINE }, &[10]).await;
     assert_repairs(Setup { size: 40, is_quic: true, ..NINE }, &[10]).await;
 }

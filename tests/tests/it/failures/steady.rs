@@ -141,8 +141,8 @@ async fn a_flapping_member_without_udp_leaves_the_others_steady() {
 
 /// The longer cut outlasts both the isolation and the others' records of the dead member.
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_returning_member_learns_of_each_death_in_any_small_cluster() {
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+async fn long_sweep_of_small_clusters_tells_a_returning_member_of_each_death() {
     for members in 2..=5 {
         for (is_lan, has_udp) in [(true, true), (true, false), (false, true), (false, false)] {
             for (seed, cut_seconds) in [(0, 60), (1, 200)] {
