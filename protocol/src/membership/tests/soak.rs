@@ -112,9 +112,10 @@ fn survives(seed: u64) {
     // The cluster must stay in this state.
     net.run(secs(60));
     assert!(agree(&net), "seed {seed}: {:#?}", views(&net, &there));
-    for host in &net.hosts {
-        let pending = host.machine.pending();
-        assert!(pending.timers < 20 && pending.pings < 20, "seed {seed}: {pending:?}");
+    // A crashed host keeps whatever was pending at its crash.
+    for i in there {
+        let pending = net.hosts[i].machine.pending();
+        assert!(pending.timers < 20 && pending.pings < 20, "seed {seed}, n{i}: {pending:?}");
     }
 }
 
