@@ -25,7 +25,7 @@ jobs:
       fail-fast: false
       matrix:
         # The stages of one job share their builds.
-        command: [run lint, run test system interop demo search, full explore ring, full package platforms]
+        command: [run lint, run test system interop demo search, full explore ring, full monitoring serf, full package platforms]
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -33,7 +33,7 @@ fn build() -> Result<PathBuf, &'static str> {
     let this = std::env::current_exe().unwrap();
     let directory = this.parent().and_then(Path::parent).unwrap();
     let profile = match directory.file_name().and_then(|name| name.to_str()).unwrap() {
-        "debug" => "dev",
+        "debug" => "test",
         profile => profile,
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
