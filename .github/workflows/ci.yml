@@ -25,7 +25,7 @@ jobs:
       fail-fast: false
       matrix:
         # The stages of one job share their builds.
-        command: [run lint, run test system interop demo search, full explore ring, full monitoring serf, full package platforms]
+        command: [run lint, run test system interop demo search, full explore ring, full monitoring pools, full package platforms]
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -64,3 +64,5 @@ jobs:
           "${tests[@]}" | tee "$RUNNER_TEMP/tests"
           sed -n 's/^test \(.*\) \.\.\. ignored, slow$/\1/p' "$RUNNER_TEMP/tests" |
             xargs "${tests[@]}" --tests -- --ignored --exact
+          # Each system has its own limit for an `Instant`.
+          "${tests[@]}" --test extremes -- --ignored long_

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [transports busy soak day, simulate, search keys, examples macos windows, peers exporters, fuzz, coverage, latest, upgrade, arm, i686, wine]
+        stages: [transports busy soak day, simulate, search keys, examples macos windows, serf peers exporters, fuzz, coverage, latest, upgrade, arm, i686, wine]
     steps:
       - uses: actions/checkout@v4
         with:
